@@ -44,7 +44,7 @@ mod format {
     pub(super) mod stamp;
 }
 
-/// The records that lie beside that of a lock or an election.
+/// Side records: further items in the lock table, whose keys are the key of a lock or an election with a suffix.
 mod side_records {
     #[cfg(feature = "shards")]
     pub(super) mod checkpoint;

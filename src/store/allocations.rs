@@ -1,5 +1,5 @@
-//! Counts the allocations of a heartbeat's request before the SDK sends it. A count does not depend on the machine's
-//! load.
+//! Counts the allocations of a heartbeat's request before the SDK sends it. Unlike a measured time, that count does not
+//! depend on the machine's load.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,13 @@ use super::format::key::Key;
 use super::format::schema::Schema;
 use super::transport::attempts::RequestTimeouts;
 use super::transport::host::HostInfo;
+use super::write::ReturnedAttributes;
 use crate::clock::Clock;
 use crate::protocol::{Plan, Version, Write, WriteKind};
 use crate::timing::Timing;
 
-/// There are 39 now, and the rest is for other versions of the SDK. A map that had to grow would exceed the limit.
+/// Building the request takes 39 allocations, and the margin is for other versions of the SDK. If a map of placeholders
+/// had to grow, the count would exceed this limit.
 const MAX_ALLOCATIONS: u64 = 42;
 
 #[test]
@@ -48,8 +50,14 @@ fn renewal_request_stays_within_allocation_budget() {
     let key = Key::from("job");
     let mut request = None;
     let expression = measure(|| drop(Expression::of(&write, &fields, "key")));
-    let whole =
-        measure(|| request = Some(store.update_request(&client, &key, Expression::of(&write, &fields, "key"), false)));
+    let whole = measure(|| {
+        request = Some(store.update_request(
+            &client,
+            &key,
+            Expression::of(&write, &fields, "key"),
+            ReturnedAttributes::Updated,
+        ))
+    });
     println!("expression {expression:?}\nwhole {whole:?}");
     assert!(request.is_some() && whole.count_total > 0);
     assert!(whole.count_total <= MAX_ALLOCATIONS, "{} allocations", whole.count_total);

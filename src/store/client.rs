@@ -35,12 +35,13 @@ impl Store {
         &self.host
     }
 
-    /// A reading of the wall clock, corrected by the store's time if the wall clock is wrong.
+    /// Corrects a reading of this machine's wall clock by DynamoDB's time, if the wall clock is wrong.
     pub(crate) fn corrected(&self, wall: Duration) -> Duration {
         self.host.corrected(wall)
     }
 
-    /// `reconnect` makes clients with an empty pool, for when the connections of this one are no longer trusted.
+    /// `reconnect` creates a replacement for `client` with an empty connection pool. The store calls it when a response
+    /// is overdue, because the existing connections may be dead.
     pub(crate) fn new(
         client: Client,
         reconnect: Option<Connect>,
@@ -58,7 +59,7 @@ impl Store {
         }
     }
 
-    /// Turns an error of the SDK into one of this crate.
+    /// Converts an SDK error into this crate's [`Error`].
     pub(super) fn request_error<E>(&self, op: Op, error: SdkError<E>) -> Error
     where
         E: ProvideErrorMetadata + std::error::Error + Send + Sync + 'static,
@@ -66,7 +67,7 @@ impl Store {
         classify(op, &self.schema.table, self.host.name(), error)
     }
 
-    /// The error of a write that has not been answered so far.
+    /// The error for a write whose response has not arrived in time.
     pub(crate) fn no_response_error(&self, kind: WriteKind, fields: &RecordFields) -> Error {
         self.attempts.no_response_error(op_of(kind, fields))
     }
@@ -76,7 +77,7 @@ impl Store {
         self.schema.key(key)
     }
 
-    /// Checks what an acquisition stores, before anything is sent.
+    /// Validates the data and the additional attributes that an acquisition will write, before any request is sent.
     pub(crate) fn check_content(
         &self,
         data: &DataChange,
@@ -99,15 +100,17 @@ impl Store {
     }
 
     pub(super) fn key_attributes(&self, key: &Key) -> Item {
-        let sort = self.schema.sort_key.clone().zip(key.sort_value().map(str::to_owned));
-        std::iter::once((self.schema.partition_key.clone(), key.partition().to_owned()))
-            .chain(sort)
-            .map(|(name, value)| (name, AttributeValue::S(value)))
-            .collect()
+        let mut attributes = Item::new();
+        attributes.insert(self.schema.partition_key.clone(), AttributeValue::S(key.partition().to_owned()));
+        if let (Some(name), Some(value)) = (&self.schema.sort_key, key.sort_value()) {
+            attributes.insert(name.clone(), AttributeValue::S(value.to_owned()));
+        }
+        attributes
     }
 
     pub(super) fn record_capacity(&self, op: Op, capacity: Option<&ConsumedCapacity>) {
-        (self.meter)(op, capacity.and_then(ConsumedCapacity::capacity_units).unwrap_or(0.0));
+        let units = capacity.and_then(ConsumedCapacity::capacity_units).unwrap_or(0.0);
+        (self.meter)(op, units);
     }
 
     /// Waits for a permit to send a request, for one operation timeout at most.
@@ -115,12 +118,12 @@ impl Store {
         self.attempts.permit(urgency).await
     }
 
-    /// Asks for a permit, for a caller that waits for it itself.
+    /// Asks for a permit without waiting. The caller must await [`Permit::granted`] before it sends the request.
     pub(crate) fn request_permit(&self, urgency: Urgency) -> Permit {
-        self.attempts.request(urgency)
+        self.attempts.request_permit(urgency)
     }
 
-    /// The error of a request that could not be sent in time.
+    /// The error for a request that was not sent, because it got no permit in time.
     pub(crate) fn no_permit_error(&self) -> Error {
         self.attempts.no_permit_error()
     }
@@ -136,33 +139,39 @@ impl Store {
     /// Sends a read, in several attempts if necessary.
     pub(super) async fn get_item(
         &self,
-        request: impl Fn(&Client) -> GetItemFluentBuilder + Send + Sync,
+        build_request: impl Fn(&Client) -> GetItemFluentBuilder + Send + Sync,
         urgency: Urgency,
     ) -> Result<Option<Item>, Error> {
         let permit = self.permit(urgency).await?;
+
         let attempt = |client: Client| {
-            let response = CatchPanic::new(request(&client).send());
+            let response = CatchPanic::new(build_request(&client).send());
             async move {
                 let output = response.await.map_err(|error| self.request_error(Op::GetItem, error))?;
-                if !self.reports_capacity.allows_absence(output.consumed_capacity()) && output.item.is_none() {
+
+                // An empty response from a proxy must not count as an absent record.
+                let may_be_absent = self.reports_capacity.allows_absence(output.consumed_capacity());
+                if output.item.is_none() && !may_be_absent {
                     return Err(invalid_response(Op::GetItem, &self.schema.table));
                 }
+
                 self.record_capacity(Op::GetItem, output.consumed_capacity());
                 Ok(output.item)
             }
         };
+
         self.attempts.send(Op::GetItem, permit, attempt).await
     }
 
-    /// Reads the item under `key` as it is in the table, damaged or not.
+    /// Reads the item under `key` without decoding it, so the item need not be a valid lock record.
     pub(crate) async fn read_item(
         &self,
         key: &Key,
         consistency: Consistency,
         urgency: Urgency,
     ) -> Result<Option<Item>, Error> {
-        let strong = consistency == Consistency::Strong;
-        self.get_item(|client| self.get_request(client, key).consistent_read(strong), urgency).await
+        let is_strong = consistency == Consistency::Strong;
+        self.get_item(|client| self.get_request(client, key).consistent_read(is_strong), urgency).await
     }
 
     /// Reads the record under `key`.

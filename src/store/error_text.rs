@@ -1,4 +1,4 @@
-//! Makes the texts of errors and servers fit into one line of a log.
+//! Makes error messages, including those that a server sends, fit into one line of a log.
 
 /// Whether a character ends a line, or changes the direction of its text.
 pub(crate) fn breaks_a_line(c: char) -> bool {
@@ -13,12 +13,12 @@ pub(super) fn one_line(text: &str) -> String {
     truncated(text, 200)
 }
 
-/// The same, with at most `max` characters of the text.
+/// Keeps at most `max` characters of a text, and replaces those that would [break the line](breaks_a_line) by spaces.
 pub(crate) fn truncated(text: &str, max: usize) -> String {
     shortened(text, max).replace(breaks_a_line, " ")
 }
 
-/// The first `max` characters, with a mark if there were more.
+/// The first `max` characters of a text, followed by an ellipsis if the text is longer.
 pub(crate) fn shortened(text: &str, max: usize) -> String {
     let mut short: String = text.chars().take(max).collect();
     if text.chars().nth(max).is_some() {
@@ -34,8 +34,9 @@ pub(super) fn with_sources(error: &(dyn std::error::Error + 'static)) -> String 
 
 /// An error and its sources, at full length.
 pub(crate) fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    // Enough for a chain of credentials providers, whose last error has the reason.
+    // Enough to reach the innermost error of a chain of credentials providers, which names the cause.
     const MAX_ERRORS: usize = 8;
+
     let chain = std::iter::successors(Some(error), |error| error.source());
     let mut messages: Vec<String> = chain.take(MAX_ERRORS).map(ToString::to_string).collect();
     messages.dedup();

@@ -3,54 +3,69 @@
 //! This reads only as much of DynamoDB's language as it needs: where the clauses of an update begin, and what they
 //! change. DynamoDB itself checks the rest.
 
-/// A word, with the `#` or `:` of a placeholder, or a single sign.
-struct Token<'a> {
+/// A word of an expression, including the `#` or `:` of a placeholder, or a single punctuation character.
+struct Lexeme<'a> {
     text: &'a str,
-    /// Where the text ends in the expression.
+    /// The byte offset in the expression at which the text ends.
     end: usize,
 }
 
-fn tokens(expression: &str) -> Vec<Token<'_>> {
-    let in_word = |c: char| c.is_alphanumeric() || c == '_';
-    let mut tokens = Vec::new();
+/// Splits an expression into lexemes, and drops the white space between them.
+fn lexemes(expression: &str) -> Vec<Lexeme<'_>> {
+    let mut lexemes = Vec::new();
     let mut chars = expression.char_indices().peekable();
+
     while let Some((start, first)) = chars.next() {
         if first.is_whitespace() {
             continue;
         }
+
         let mut end = start + first.len_utf8();
-        if in_word(first) || matches!(first, '#' | ':') {
-            while let Some((at, c)) = chars.next_if(|(_, c)| in_word(*c)) {
-                end = at + c.len_utf8();
+        if starts_word(first) {
+            while let Some((offset, c)) = chars.next_if(|(_, c)| is_word_char(*c)) {
+                end = offset + c.len_utf8();
             }
         }
-        tokens.push(Token { text: &expression[start..end], end });
+        lexemes.push(Lexeme { text: &expression[start..end], end });
     }
-    tokens
+    lexemes
+}
+
+fn is_word_char(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+fn starts_word(c: char) -> bool {
+    is_word_char(c) || matches!(c, '#' | ':')
 }
 
 fn is_keyword(word: &str) -> bool {
     ["SET", "REMOVE", "ADD", "DELETE"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
-/// The parts of an update expression that matter here.
+/// The result of parsing an update expression: where an assignment can be added, and which attributes are changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Clauses<'a> {
-    /// The position after the keyword `SET`.
-    set: Option<usize>,
+    /// The byte offset after the keyword `SET`. `None` if the update has no `SET` clause.
+    after_set: Option<usize>,
     /// The attributes that the update changes, as names or placeholders of names.
     pub(crate) targets: Vec<&'a str>,
 }
 
 impl<'a> Clauses<'a> {
     pub(crate) fn of(update: &'a str) -> Self {
-        let (mut set, mut targets) = (None, Vec::new());
+        let mut after_set = None;
+        let mut targets = Vec::new();
+
         let mut depth = 0_usize;
-        // A clause begins at the start or after a complete operand. Anywhere else, its keyword is the name of an
-        // attribute.
+        // A clause begins at the start or after a complete operand. Anywhere else, a word such as `SET` is the name of
+        // an attribute.
         let mut clause_may_begin = true;
-        let mut target_next = false;
-        for Token { text, end } in tokens(update) {
+        // The first word after a keyword, or after a comma outside of brackets, is an attribute that the update
+        // changes.
+        let mut next_word_is_target = false;
+
+        for Lexeme { text, end } in lexemes(update) {
             match text {
                 "(" | "[" => {
                     depth += 1;
@@ -62,43 +77,49 @@ impl<'a> Clauses<'a> {
                 }
                 "," => {
                     clause_may_begin = false;
-                    target_next |= depth == 0;
+                    if depth == 0 {
+                        next_word_is_target = true;
+                    }
                 }
-                sign if !sign.starts_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '#' | ':')) => {
-                    clause_may_begin = false;
-                }
+                punctuation if !punctuation.starts_with(starts_word) => clause_may_begin = false,
                 keyword if clause_may_begin && depth == 0 && is_keyword(keyword) => {
-                    if keyword.eq_ignore_ascii_case("SET") {
-                        set = set.or(Some(end));
+                    if after_set.is_none() && keyword.eq_ignore_ascii_case("SET") {
+                        after_set = Some(end);
                     }
                     clause_may_begin = false;
-                    target_next = true;
+                    next_word_is_target = true;
                 }
                 word => {
                     clause_may_begin = true;
-                    if std::mem::take(&mut target_next) {
+                    if next_word_is_target {
                         targets.push(word);
+                        next_word_is_target = false;
                     }
                 }
             }
         }
-        Self { set, targets }
+
+        Self { after_set, targets }
     }
 }
 
-/// Adds an assignment to the `SET` clause of `update`, or a new clause with it. The rest of the text does not change.
+/// Adds an assignment to the `SET` clause of `update`, or appends a `SET` clause if there is none. The rest of the text
+/// does not change.
 pub(crate) fn and_set(update: Option<&str>, assignment: &str) -> String {
     let Some(update) = update.filter(|update| !update.trim().is_empty()) else {
         return format!("SET {assignment}");
     };
-    match Clauses::of(update).set {
-        // First in the clause and followed by a comma, so that no later text becomes part of the assignment.
-        Some(at) => format!("{} {assignment},{}", &update[..at], &update[at..]),
+
+    match Clauses::of(update).after_set {
+        // The assignment goes first in the clause and ends with a comma, so that no text of the user becomes part of
+        // it.
+        Some(offset) => format!("{} {assignment},{}", &update[..offset], &update[offset..]),
         None => format!("{update} SET {assignment}"),
     }
 }
 
-/// Whether `condition` stays one operand when it is put in parentheses, which `a) OR (b` would not.
+/// Whether the parentheses in `condition` match. Only then does the condition stay one operand when it is put in
+/// parentheses: `a) OR (b` would become `(a) OR (b)`.
 pub(crate) fn is_balanced(condition: &str) -> bool {
     let mut depth = 0_i64;
     for c in condition.chars() {
@@ -150,7 +171,8 @@ mod tests {
             (Some("REMOVE a"), "REMOVE a SET #f = :f"),
             (Some("REMOVE a.b[0] SET c = :c"), "REMOVE a.b[0] SET #f = :f, c = :c"),
             (Some("ADD n :one DELETE tags :t"), "ADD n :one DELETE tags :t SET #f = :f"),
-            // Not keywords: in placeholders, longer words, paths, functions, and where an operand must follow.
+            // `set` is no keyword in a placeholder, a longer word, a path or a function, or where an operand must
+            // follow.
             (Some("REMOVE #set, #SET"), "REMOVE #set, #SET SET #f = :f"),
             (Some("ADD n :set"), "ADD n :set SET #f = :f"),
             (Some("REMOVE offset, settings, set_, _set"), "REMOVE offset, settings, set_, _set SET #f = :f"),
@@ -161,7 +183,7 @@ mod tests {
                 "SET #f = :f, l = list_append(if_not_exists(set, :e), :set) ADD n :one",
             ),
             (Some("REMOVE été SET a = :a"), "REMOVE été SET #f = :f, a = :a"),
-            // Invalid, and refused by DynamoDB with and without the assignment.
+            // These updates are invalid, and DynamoDB refuses them with or without the assignment.
             (Some("REMOVE a,"), "REMOVE a, SET #f = :f"),
             (Some("a = :a"), "a = :a SET #f = :f"),
         ] {
@@ -198,7 +220,7 @@ mod tests {
         for balanced in ["a", "(a)", "a IN (:a) OR (b AND (c))", ""] {
             assert!(is_balanced(balanced), "{balanced}");
         }
-        // With the first one, `(a) OR (b) AND (ours)` would hold whenever `a` holds.
+        // `a) OR (b` would be merged to `(a) OR (b) AND (ours)`, which bypasses our condition whenever `a` holds.
         for unbalanced in ["a) OR (b", "(a", "a)", ")(", "a)("] {
             assert!(!is_balanced(unbalanced), "{unbalanced}");
         }
@@ -242,7 +264,8 @@ mod tests {
         ]
     }
 
-    /// A clause: its keyword in upper or lower case, and the rest of it.
+    /// Generates a clause as a pair: the keyword in a random mix of upper and lower case, and the text after the
+    /// keyword.
     fn clause(keyword: &'static str) -> impl Strategy<Value = (String, String)> {
         let action = match keyword {
             "SET" => (name(), operand()).prop_map(|(name, operand)| format!("{name}={operand}")).boxed(),
@@ -268,7 +291,7 @@ mod tests {
     }
 
     proptest! {
-        /// For any clauses of a user, the result has each of them unchanged, and our assignment once.
+        /// The merged update has all of the user's clauses unchanged, and has our assignment exactly once.
         #[test]
         fn fence_assignment_is_added_once_to_any_update(clauses in update(), space in space()) {
             let write = |clauses: &[(String, String)]| {
@@ -295,7 +318,7 @@ mod tests {
             prop_assert_eq!(after, targets, "only our attribute is changed in addition");
         }
 
-        /// No text causes a panic, is lost, or is cut inside a character.
+        /// Even for a text that is no valid update, `and_set` does not panic, loses nothing, and splits no character.
         #[test]
         fn arbitrary_update_text_is_preserved(theirs in "\\PC*") {
             let merged = and_set(Some(&theirs), OURS);

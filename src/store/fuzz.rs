@@ -22,7 +22,7 @@ use crate::timing::{MAX_LEASE, MIN_LEASE};
 
 #[test]
 fn durations() {
-    const TOKENS: [&str; 20] = [
+    const FRAGMENTS: [&str; 20] = [
         "",
         "0",
         "1",
@@ -44,12 +44,12 @@ fn durations() {
         "9223372036854775807",
         "00000000",
     ];
-    fuzz("tests/data/corpus/durations", &TOKENS, duration);
+    fuzz("tests/data/corpus/durations", &FRAGMENTS, duration);
 }
 
 #[test]
 fn records() {
-    const TOKENS: [&str; 24] = [
+    const FRAGMENTS: [&str; 24] = [
         "",
         "\n",
         " ",
@@ -75,17 +75,20 @@ fn records() {
         "recordVersionNumber S v1\n",
         "team S blue\n",
     ];
-    fuzz("tests/data/corpus/records", &TOKENS, record);
+    fuzz("tests/data/corpus/records", &FRAGMENTS, record);
 }
 
-/// A duration is parsed with the value that its text has, and survives both formats.
+/// Checks that a text which is accepted as a duration gets the right value, and that this value can be written and read
+/// again in both formats.
 fn duration(text: &str) {
     let Some((duration, format)) = parse(text) else { return };
+
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     assert_eq!(format == LeaseFormat::Milliseconds, digits, "{text:?}");
     let expected = if digits { text.parse::<f64>().unwrap() / 1_000.0 } else { seconds(text) };
     let error = (duration.as_secs_f64() - expected).abs();
     assert!(error <= 1e-7 + expected * 1e-12, "{text:?} is {duration:?}");
+
     assert_eq!(parse(&format.format(duration)), Some((duration, format)), "{text:?}");
     if duration.as_nanos() <= u128::from(i64::MAX.unsigned_abs()) {
         assert_eq!(
@@ -94,6 +97,7 @@ fn duration(text: &str) {
             "{text:?}"
         );
     }
+
     let millis = Duration::from_millis(u64::try_from(duration.as_millis()).unwrap());
     let java = LeaseFormat::Milliseconds.format(duration);
     assert_eq!(parse(&java), Some((millis, LeaseFormat::Milliseconds)), "{text:?}");
@@ -104,6 +108,7 @@ fn seconds(text: &str) -> f64 {
     let number = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.trim_start_matches('+');
     let mut sum = 0.0;
+
     while !rest.is_empty() {
         let (value, after) = rest.split_at(rest.find(|c| !number(c)).unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(number).unwrap_or(after.len()));
@@ -151,7 +156,7 @@ fn stored(item: &Item) -> StoredItem {
     StoredItem::from_item(Some(item), &Key::new("job"), &schema)
 }
 
-/// Decodes an item that must be a lock record, for the reason `why`.
+/// Decodes an item that must be a valid lock record. Otherwise panics with the message `why`.
 fn decoded(item: &Item, why: &str) -> LockRecord {
     match stored(item) {
         StoredItem::Record(record) => *record,
@@ -172,7 +177,7 @@ fn record(text: &str) {
     }
 }
 
-/// The decoded record has the values of the item, within the limits of the protocol.
+/// Checks that the decoded record has the values of the item, within the limits of the protocol.
 fn check_decoded(item: &Item, record: &LockRecord) {
     assert!(!record.version().is_empty() && !record.owner().is_empty(), "{record:?}");
     assert_eq!(item[attribute::VERSION], AttributeValue::S(record.version().into()));
@@ -181,10 +186,12 @@ fn check_decoded(item: &Item, record: &LockRecord) {
     assert!(record.lease() >= record::lease(item).unwrap().0, "a lease is never lowered: {record:?}");
     assert_eq!(record.is_released(), item.contains_key(attribute::RELEASED));
     assert_eq!(record.data(), item.get(attribute::DATA).map(|data| data.as_b().unwrap().as_ref()));
+
     let ours = item.get(attribute::STAMP) == Some(&AttributeValue::S(stamp(&record.observed().version)));
     assert_eq!(record.writer() == Writer::Ours, ours, "{record:?}");
     assert!(ours || record.fencing_token().is_none() && record.heartbeat().is_none(), "not trusted: {record:?}");
-    assert!(record.observed().fencing_token.is_none_or(|token| token <= 1 << 62), "{record:?}");
+    assert!(record.observed().fencing_token.is_none_or(|stored| stored <= 1 << 62), "{record:?}");
+
     let own = |name: &String| name == "key" || attribute::ALL.contains(&name.as_str());
     let additional = item.iter().filter(|(name, _)| !own(name) && !name.is_empty() && name.len() <= 255);
     assert_eq!(record.attributes().iter().collect::<Vec<_>>().len(), additional.clone().count());
@@ -198,34 +205,36 @@ fn apply(item: &Item, expression: &Expression) -> Item {
     let (set, remove) = update.split_once(" REMOVE ").unwrap_or((update, ""));
     for assignment in set.split(", ") {
         let (name, value) = assignment.split_once(" = ").unwrap();
-        item.insert(expression.names[name].clone(), expression.values[value].clone());
+        item.insert(expression.attribute_names[name].clone(), expression.values[value].clone());
     }
     for name in remove.split(", ").filter(|name| !name.is_empty()) {
-        item.remove(&expression.names[name]);
+        item.remove(&expression.attribute_names[name]);
     }
     item
 }
 
-/// After a claim, a renewal and a release, the record has the written values and keeps all others.
+/// Applies a claim, a renewal and a release to the item. Checks after each write that the record has the written
+/// values, and has kept all other values.
 fn check_term(item: &Item, record: &LockRecord) {
     let interval = Some(Duration::from_millis(2_500));
     let found = record.observed().fencing_token;
-    // An unreadable token is never kept: behind our stamp, it would make the record malformed.
+    // An unreadable fencing token is never kept, because it would make a record with our stamp malformed.
     let kept = if found.is_some() { TokenChange::Keep } else { TokenChange::Forget };
+
     for (heartbeat, change) in
         [(interval, TokenChange::Set), (None, TokenChange::Set), (interval, kept), (None, TokenChange::Forget)]
     {
-        let token = found.unwrap_or(0) + 1;
+        let fencing_token = found.unwrap_or(0) + 1;
         let fields =
             RecordFields { lease_format: record.lease_format(), token_change: change, ..RecordFields::plain() };
         let mut item = item.clone();
         for (kind, version) in [
-            (WriteKind::Claim { fencing_token: token }, "claim"),
+            (WriteKind::Claim { fencing_token }, "claim"),
             (WriteKind::Renew, "renewal"),
             (WriteKind::Release, "release"),
         ] {
             let version = Version::new(version);
-            let names = [record.observed().version, version.clone()].into_iter().collect();
+            let accepted_versions = [record.observed().version, version.clone()].into_iter().collect();
             let lease = Duration::from_millis(u64::try_from(record.lease().as_millis()).unwrap());
             let plan =
                 Plan { heartbeat, ending: heartbeat.filter(|_| kind == WriteKind::Renew), poll_interval: heartbeat };
@@ -233,7 +242,7 @@ fn check_term(item: &Item, record: &LockRecord) {
             let write = Write {
                 kind,
                 version: version.clone(),
-                accepted_versions: names,
+                accepted_versions,
                 or_absent: false,
                 withdrawn_fencing_token: None,
                 unless_asked,
@@ -242,12 +251,13 @@ fn check_term(item: &Item, record: &LockRecord) {
                 plan,
             };
             item = apply(&item, &Expression::of(&write, &fields, "key"));
+
             let now = decoded(&item, "a written record is readable");
             check_decoded(&item, &now);
             assert_eq!((now.writer(), &now.observed().version, now.owner()), (Writer::Ours, &version, "me"));
             assert_eq!((now.lease(), now.lease_format()), (lease, record.lease_format()));
             let expected = match change {
-                TokenChange::Set => Some(token),
+                TokenChange::Set => Some(fencing_token),
                 TokenChange::Keep => found,
                 TokenChange::Forget => None,
             };
@@ -260,11 +270,14 @@ fn check_term(item: &Item, record: &LockRecord) {
     }
 }
 
-/// A forced release changes only whether the lock is held. Neither it nor a retirement makes other attributes trusted.
+/// Checks that a forced release changes only whether the lock is held, and that neither a forced release nor a
+/// retirement makes the attributes of a third-party record trusted.
 fn check_operator_writes(item: &Item, record: &LockRecord) {
     if record.writer() == Writer::Newer {
-        return; // The client refuses such writes before it sends them.
+        // The client never sends these writes for a record of a newer format.
+        return;
     }
+
     let (release, retire) = (Version::new("release"), Version::new("retire"));
     let new_version = (record.writer() == Writer::ThirdParty).then_some(&release);
     let item = apply(item, &Expression::force_release(&record.observed().version, new_version));
@@ -276,6 +289,7 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
         (released.attributes(), released.observed().fencing_token),
         (record.attributes(), record.observed().fencing_token)
     );
+
     let item = apply(
         &item,
         &Expression::retire(&released.observed().version, released.writer(), &retire, &retired_attributes(&released)),
@@ -291,7 +305,7 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     assert_eq!(retired.writer(), record.writer(), "the token is trusted only if it was before");
 }
 
-/// A repair turns any malformed item into a lock record.
+/// Checks that a repair turns a malformed item into a valid lock record.
 fn check_repair(item: &Item) {
     for floor in [0, 7] {
         let repair = record_repair(item, "10s".into(), floor);

@@ -1,43 +1,44 @@
 //! The writes that carry the instructions of operators (R15).
 //!
-//! None of them changes the version, the lease or the release mark. Each has a condition, so that a copy that arrives
-//! late changes nothing.
+//! These writes change neither the version, nor the lease, nor the release mark. Each write has a condition, so that a
+//! duplicate that arrives late changes nothing.
 //!
 //! Each write requires that the record exists, and beyond that:
 //!
 //! - A request to step down requires the fencing token of the term, no release and no earlier request.
 //! - A nomination requires the same, and the version that was read.
 //! - A nominee's acceptance requires the `id` of the nomination that it has read, no release and no earlier request.
-//! - A pause requires that there is none, and that `pauseCount` is the number that was read, or is absent or damaged.
+//! - A pause requires that the record is not paused, and that `pauseCount` is the number that was read. If the count
+//!   was read as 0, it may also be absent or damaged.
 //! - The end of a pause requires the `id` of the pause that was read.
 //!
 //! A leader renews on the condition that there is no `stepDownRequest`. So it learns of a request from a refused
 //! heartbeat, needs no read, and then renews without that condition. A claim requires that there is no `electionPause`,
 //! and that `pauseCount` has not risen since the candidate read the record.
 
-use aws_sdk_dynamodb::types::AttributeValue;
-
 use super::client::Store;
 use super::format::attribute;
-use super::format::expression::{Expression, FEWER_PAUSES, string};
+use super::format::expression::{Expression, FEWER_PAUSES, number, string};
 use super::format::fields::Written;
 use super::format::instructions::to_value;
 use super::format::key::Key;
 use crate::error::Error;
 use crate::protocol::{Instruction, Version};
 
-/// An instruction, with what its condition needs.
+/// A write that stores or removes an instruction, with the values that its condition compares.
 #[derive(Debug, Clone)]
 pub(crate) enum Instruct {
-    /// The holder of this token is to step down.
+    /// Asks the leader with this fencing token to step down.
     StepDown { fencing_token: u64, request: Instruction },
-    /// This candidate is to lead after the holder of this token, who has written this version last.
+    /// Nominates a candidate as the successor of the leader with this fencing token. `seen` is the version that the
+    /// operator has read.
     Nominate { fencing_token: u64, seen: Version, nomination: Instruction },
-    /// A nominee accepts, and asks the holder to step down for it.
+    /// Accepts the nomination with this id. The nominee sends this write, which asks the leader to step down.
     Accept { nomination: String, request: Instruction },
     /// Takes back the nomination with this id, unless it was accepted.
     Withdraw { nomination: String },
-    /// Nobody is to claim the record, which was paused so many times before. The holder of a token is to step down too.
+    /// Pauses the election, so that no candidate claims the record. `pauses` is the number of earlier pauses. If
+    /// `step_down` has a fencing token, the write also asks the leader with that fencing token to step down.
     Pause { pauses: u64, pause: Instruction, step_down: Option<u64> },
     /// Ends the pause with this id.
     Resume { pause: String },
@@ -45,95 +46,104 @@ pub(crate) enum Instruct {
 
 impl Expression {
     pub(super) fn instruct(instruct: &Instruct) -> Self {
-        let mut this = Self::new();
+        let mut expression = Self::new();
+
         match instruct {
-            Instruct::StepDown { fencing_token: token, request } => {
-                this.holds(*token);
-                this.instruction("#request", attribute::STEP_DOWN, request);
+            Instruct::StepDown { fencing_token, request } => {
+                expression.require_term(*fencing_token);
+                expression.set_instruction("#request", attribute::STEP_DOWN, request);
             }
-            Instruct::Nominate { fencing_token: token, seen, nomination } => {
-                this.holds(*token);
-                // A copy of this write that arrives after the nomination was withdrawn must not nominate again.
-                this.name("#version", attribute::VERSION);
-                this.condition.push_str(" AND #version = :seen");
-                this.values.insert(":seen".into(), string(seen.as_str()));
-                this.instruction("#nomination", attribute::NOMINATION, nomination);
+            Instruct::Nominate { fencing_token, seen, nomination } => {
+                expression.require_term(*fencing_token);
+                // A duplicate of this write that arrives after the nomination was withdrawn must not nominate again.
+                expression.define_name("#version", attribute::VERSION);
+                expression.define_value(":seen", string(seen.as_str()));
+                expression.condition.push_str(" AND #version = :seen");
+                expression.set_instruction("#nomination", attribute::NOMINATION, nomination);
             }
             Instruct::Accept { nomination, request } => {
-                this.has_id("#nomination", nomination);
-                this.is_held();
-                this.instruction("#request", attribute::STEP_DOWN, request);
-                this.remove("#nomination", attribute::NOMINATION);
+                expression.require_instruction("#nomination", nomination);
+                expression.require_held_without_request();
+                expression.set_instruction("#request", attribute::STEP_DOWN, request);
+                expression.remove("#nomination", attribute::NOMINATION);
             }
             Instruct::Pause { pauses, pause, step_down } => {
-                if let Some(token) = step_down {
-                    this.holds(*token);
-                    this.instruction("#request", attribute::STEP_DOWN, pause);
-                    this.condition.push_str(" AND ");
+                if let Some(fencing_token) = step_down {
+                    expression.require_term(*fencing_token);
+                    expression.set_instruction("#request", attribute::STEP_DOWN, pause);
+                    expression.condition.push_str(" AND ");
                 }
-                this.name("#version", attribute::VERSION);
-                this.condition.push_str("attribute_exists(#version) AND attribute_not_exists(#pause) AND ");
-                if *pauses == 0 {
-                    this.condition.push_str(FEWER_PAUSES);
-                } else {
-                    this.condition.push_str("#pauses = :before");
-                    this.values.insert(":before".into(), AttributeValue::N(pauses.to_string()));
-                }
-                this.instruction("#pause", attribute::PAUSE, pause);
-                // A copy of this write that arrives after the election was resumed must not pause it again.
-                this.set(
-                    "#pauses",
-                    attribute::PAUSES,
-                    ":pauses",
-                    AttributeValue::N(pauses.wrapping_add(1).to_string()),
-                );
+                expression.add_pause(*pauses, pause);
             }
             Instruct::Withdraw { nomination } => {
-                this.has_id("#nomination", nomination);
-                this.remove("#nomination", attribute::NOMINATION);
+                expression.require_instruction("#nomination", nomination);
+                expression.remove("#nomination", attribute::NOMINATION);
             }
             Instruct::Resume { pause } => {
-                this.has_id("#pause", pause);
-                this.remove("#pause", attribute::PAUSE);
+                expression.require_instruction("#pause", pause);
+                expression.remove("#pause", attribute::PAUSE);
             }
         }
-        this.finish();
-        this
+
+        expression.finish();
+        expression
     }
 
-    /// Requires that the instruction under this placeholder is the one that was read. One without an id is damaged.
-    fn has_id(&mut self, placeholder: &str, id: &str) {
+    /// Stores `pause`, on the condition that the record exists, is not paused, and has had no more than
+    /// `earlier_pauses`.
+    fn add_pause(&mut self, earlier_pauses: u64, pause: &Instruction) {
+        self.define_name("#version", attribute::VERSION);
+        self.condition.push_str("attribute_exists(#version) AND attribute_not_exists(#pause) AND ");
+        if earlier_pauses == 0 {
+            self.condition.push_str(FEWER_PAUSES);
+        } else {
+            self.condition.push_str("#pauses = :before");
+            self.define_value(":before", number(earlier_pauses));
+        }
+
+        self.set_instruction("#pause", attribute::PAUSE, pause);
+        // The count rises, so that a duplicate of this write that arrives after a resume does not pause the election
+        // again.
+        self.set("#pauses", attribute::PAUSES, ":pauses", number(earlier_pauses.wrapping_add(1)));
+    }
+
+    /// Requires that the attribute named by `placeholder` still has the instruction with this `id`. An empty `id` comes
+    /// from a damaged instruction, so the condition then only requires that the attribute exists.
+    fn require_instruction(&mut self, placeholder: &str, id: &str) {
         if id.is_empty() {
             self.condition = format!("attribute_exists({placeholder})");
             return;
         }
+
         self.condition = format!("{placeholder}.#id = :id");
-        self.name("#id", "id");
-        self.values.insert(":id".into(), string(id));
+        self.define_name("#id", "id");
+        self.define_value(":id", string(id));
     }
 
-    /// Requires that the holder of this token still holds the record.
-    fn holds(&mut self, token: u64) {
-        self.name("#token", attribute::TOKEN);
-        self.values.insert(":token".into(), AttributeValue::N(token.to_string()));
+    /// Requires that the leader with this fencing token still holds the record, and has not been asked to step down.
+    fn require_term(&mut self, fencing_token: u64) {
+        self.define_name("#token", attribute::TOKEN);
+        self.define_value(":token", number(fencing_token));
         self.condition.push_str("#token = :token");
-        self.is_held();
+        self.require_held_without_request();
     }
 
-    /// Requires that somebody holds the record, who was not asked to step down yet.
-    fn is_held(&mut self) {
-        self.name("#released", attribute::RELEASED);
-        self.name("#request", attribute::STEP_DOWN);
+    /// Adds to the condition that the record is not released, and has no request to step down.
+    fn require_held_without_request(&mut self) {
+        self.define_name("#released", attribute::RELEASED);
+        self.define_name("#request", attribute::STEP_DOWN);
         self.condition.push_str(" AND attribute_not_exists(#released) AND attribute_not_exists(#request)");
     }
 
-    fn instruction(&mut self, placeholder: &str, attribute: &str, instruction: &Instruction) {
-        self.set(placeholder, attribute, &placeholder.replace('#', ":"), to_value(instruction));
+    fn set_instruction(&mut self, placeholder: &str, attribute: &str, instruction: &Instruction) {
+        let value_placeholder = placeholder.replace('#', ":");
+        self.set(placeholder, attribute, &value_placeholder, to_value(instruction));
     }
 }
 
 impl Store {
-    /// Writes an instruction into a record, or returns the record as it is.
+    /// Stores or removes an instruction. Whether the write is applied or refused, the result contains the current
+    /// record.
     pub(crate) async fn instruct(&self, key: &Key, instruct: &Instruct) -> Result<Written, Error> {
         self.admin_write(key, || Expression::instruct(instruct)).await
     }
@@ -183,12 +193,12 @@ mod tests {
             let expression = Expression::instruct(&instruct);
             assert_eq!(expression.condition, condition);
             let text = format!("{} {}", expression.update, expression.condition);
-            for placeholder in expression.names.keys().chain(expression.values.keys()) {
+            for placeholder in expression.attribute_names.keys().chain(expression.values.keys()) {
                 assert!(text.contains(placeholder.as_str()), "{placeholder} unused in {text}");
             }
             let changed = expression.update.split([' ', ',']).filter(|word| word.starts_with('#'));
             for placeholder in changed {
-                let name = expression.names[placeholder].as_str();
+                let name = expression.attribute_names[placeholder].as_str();
                 let own = [attribute::STEP_DOWN, attribute::NOMINATION, attribute::PAUSE, attribute::PAUSES];
                 assert!(own.contains(&name), "{name} changes in {text}");
             }

@@ -13,15 +13,16 @@ use super::transport::sdk_errors::CatchPanic;
 use crate::error::Error;
 use crate::protocol::Urgency;
 
-/// Items in a page. Decoding them must not delay renewals, and a listing should need few requests.
-const PAGE: i32 = 250;
+/// The most items in a page. A larger page would take long enough to decode that it delays renewals, and smaller pages
+/// would need more requests.
+const PAGE_SIZE: i32 = 250;
 
 /// One page of a listing.
 #[derive(Debug)]
 pub(crate) struct Page {
-    /// Without fence records, histories, and items whose key is not text: they are no locks.
+    /// The items of the page, except for fence records, histories and items whose key is not text, which are not locks.
     pub(crate) found: Vec<(Key, StoredItem)>,
-    /// Where the next page starts. `None` after the last one.
+    /// Where the next page starts. `None` if this is the last page.
     pub(crate) next: Option<Item>,
 }
 
@@ -32,16 +33,26 @@ impl Store {
             None => self.scan(start).await?,
             Some(partition) => self.query(partition, start).await?,
         };
-        let lock = |item: &Item| {
-            // Another client may hold a history as its lock.
-            if item.contains_key(attribute::TERMS) && item.contains_key(attribute::RELEASED) {
-                return None;
-            }
-            let key = key_of(item, &self.schema).filter(|key| !is_fence(key.partition()))?;
-            let found = self.decode(Some(item), &key);
-            Some((key, found))
-        };
-        Ok(Page { found: items.iter().filter_map(lock).collect(), next: next.filter(|next| !next.is_empty()) })
+
+        let found = items.iter().filter_map(|item| self.decode_listed(item)).collect();
+        let next = next.filter(|next| !next.is_empty());
+        Ok(Page { found, next })
+    }
+
+    /// Decodes an item of a page. Returns `None` for an item that listings leave out.
+    fn decode_listed(&self, item: &Item) -> Option<(Key, StoredItem)> {
+        // A history looks like a released lock. If another client has acquired that record, it is listed as a lock.
+        if item.contains_key(attribute::TERMS) && item.contains_key(attribute::RELEASED) {
+            return None;
+        }
+
+        let key = key_of(item, &self.schema)?;
+        if is_fence(key.partition()) {
+            return None;
+        }
+
+        let found = self.decode(Some(item), &key);
+        Some((key, found))
     }
 
     async fn scan(&self, start: Option<Item>) -> Result<(Vec<Item>, Option<Item>), Error> {
@@ -51,14 +62,18 @@ impl Store {
                 .scan()
                 .table_name(table)
                 .consistent_read(true)
-                .limit(PAGE)
+                .limit(PAGE_SIZE)
                 .set_exclusive_start_key(start.clone())
                 .return_consumed_capacity(ReturnConsumedCapacity::Total);
             async move { CatchPanic::new(request.send()).await.map_err(|error| self.request_error(Op::Scan, error)) }
         };
-        let output = self.attempts.send(Op::Scan, self.permit(Urgency::Normal).await?, attempt).await?;
+
+        let permit = self.permit(Urgency::Normal).await?;
+        let output = self.attempts.send(Op::Scan, permit, attempt).await?;
         self.record_capacity(Op::Scan, output.consumed_capacity());
-        Ok((self.items(Op::Scan, output.items)?, output.last_evaluated_key))
+
+        let items = self.require_items(Op::Scan, output.items)?;
+        Ok((items, output.last_evaluated_key))
     }
 
     async fn query(&self, partition: &str, start: Option<Item>) -> Result<(Vec<Item>, Option<Item>), Error> {
@@ -71,19 +86,22 @@ impl Store {
                 .expression_attribute_names("#key", self.schema.partition_key.clone())
                 .expression_attribute_values(":key", AttributeValue::S(partition.to_owned()))
                 .consistent_read(true)
-                .limit(PAGE)
+                .limit(PAGE_SIZE)
                 .set_exclusive_start_key(start.clone())
                 .return_consumed_capacity(ReturnConsumedCapacity::Total);
             async move { CatchPanic::new(request.send()).await.map_err(|error| self.request_error(Op::Query, error)) }
         };
-        let output = self.attempts.send(Op::Query, self.permit(Urgency::Normal).await?, attempt).await?;
+
+        let permit = self.permit(Urgency::Normal).await?;
+        let output = self.attempts.send(Op::Query, permit, attempt).await?;
         self.record_capacity(Op::Query, output.consumed_capacity());
-        Ok((self.items(Op::Query, output.items)?, output.last_evaluated_key))
+
+        let items = self.require_items(Op::Query, output.items)?;
+        Ok((items, output.last_evaluated_key))
     }
 
-    /// The items of a page. DynamoDB sends an empty list for an empty page, so a response without one is not
-    /// DynamoDB's.
-    fn items(&self, op: Op, items: Option<Vec<Item>>) -> Result<Vec<Item>, Error> {
+    /// Rejects a response without a list of items, because DynamoDB sends a list even for an empty page.
+    fn require_items(&self, op: Op, items: Option<Vec<Item>>) -> Result<Vec<Item>, Error> {
         items.ok_or_else(|| invalid_response(op, &self.schema.table))
     }
 }

@@ -1,4 +1,4 @@
-//! The table itself: its description, whether it can carry locks, and its creation.
+//! Requests about the table itself: reading its description, checking that it is suitable for locks, and creating it.
 
 use std::time::Duration;
 
@@ -19,16 +19,16 @@ use super::transport::sdk_errors::CatchPanic;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::Urgency;
 
-/// How often, and after what pause, the status of a new table is read: for a minute in total.
+/// How many times the status of a new table is read. With [`STATUS_PAUSE`] between the reads, they take a minute.
 const STATUS_READS: u32 = 120;
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
 
-/// Why a table was not ensured.
+/// Why [`Store::ensure_table`] has failed.
 #[derive(Debug)]
 pub(crate) enum NotEnsured {
-    /// Its description could not be read, so the table may exist.
+    /// The table's description could not be read, so the table may exist.
     Unknown(Error),
-    /// The table does not fit, or could not be created.
+    /// The table does not fit the client's settings, could not be created, or did not become active.
     Failed(Error),
 }
 
@@ -41,13 +41,12 @@ impl From<NotEnsured> for Error {
 }
 
 impl Store {
-    /// Limits a request about the table to the operation timeout `A`, so that a start does not wait for a store that
-    /// does not answer.
+    /// Limits a request about the table to the operation timeout, so that a starting client does not wait long for a
+    /// store that does not respond.
     pub(crate) async fn with_timeout<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let limit = self.attempts.timeouts().operation;
-        tokio::time::timeout(limit, request)
-            .await
-            .unwrap_or_else(|_| Err(self.attempts.no_response_error(Op::DescribeTable)))
+        let result = tokio::time::timeout(limit, request).await;
+        result.unwrap_or_else(|_| Err(self.attempts.no_response_error(Op::DescribeTable)))
     }
 
     /// Reads the table's description.
@@ -59,13 +58,16 @@ impl Store {
                 CatchPanic::new(request.send()).await.map_err(|error| self.request_error(Op::DescribeTable, error))
             }
         };
-        let output = self.attempts.send(Op::DescribeTable, self.permit(Urgency::Low).await?, attempt).await?;
+
+        let permit = self.permit(Urgency::Low).await?;
+        let output = self.attempts.send(Op::DescribeTable, permit, attempt).await?;
+
         let description = output.table().ok_or_else(|| invalid_response(Op::DescribeTable, table))?;
         (self.meter)(Op::DescribeTable, 0.0);
         Ok(TableReport::new(&self.schema, description))
     }
 
-    /// Reads which attribute expires items, if the table has one.
+    /// Reads the name of the table's TTL attribute, by which DynamoDB expires items. `None` if TTL is not enabled.
     pub(crate) async fn ttl_attribute(&self) -> Result<Option<String>, Error> {
         let table = &self.schema.table;
         let attempt = |client: Client| {
@@ -74,29 +76,35 @@ impl Store {
                 CatchPanic::new(request.send()).await.map_err(|error| self.request_error(Op::DescribeTimeToLive, error))
             }
         };
-        let output = self.attempts.send(Op::DescribeTimeToLive, self.permit(Urgency::Low).await?, attempt).await?;
+
+        let permit = self.permit(Urgency::Low).await?;
+        let output = self.attempts.send(Op::DescribeTimeToLive, permit, attempt).await?;
         (self.meter)(Op::DescribeTimeToLive, 0.0);
-        let on = [TimeToLiveStatus::Enabled, TimeToLiveStatus::Enabling];
-        let ttl =
-            output.time_to_live_description().filter(|ttl| ttl.time_to_live_status().is_some_and(|s| on.contains(s)));
-        Ok(ttl.and_then(|ttl| ttl.attribute_name()).map(str::to_owned))
+
+        let Some(ttl) = output.time_to_live_description() else { return Ok(None) };
+        match ttl.time_to_live_status() {
+            Some(TimeToLiveStatus::Enabled | TimeToLiveStatus::Enabling) => Ok(ttl.attribute_name().map(str::to_owned)),
+            _ => Ok(None),
+        }
     }
 
     /// Creates the table if it is missing, waits until it is active, and checks its keys.
     pub(crate) async fn ensure_table(&self, options: &TableOptions) -> Result<(), NotEnsured> {
         use NotEnsured::{Failed, Unknown};
         options.check().map_err(Failed)?;
-        // A new table may not be visible everywhere yet, and must not be created twice.
-        let mut created = false;
+
+        // DynamoDB may report a new table as missing for a while. That must not make this call create the table again.
+        let mut has_created = false;
         for read in 0..STATUS_READS {
             match self.table_report().await {
                 Ok(report) if report.is_active => return report.check(true).map_err(Failed),
                 // A table that is being deleted is created again when it is gone.
-                Ok(report) => created &= !report.is_being_deleted(),
+                Ok(report) if report.is_being_deleted() => has_created = false,
+                Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::TableMissing => {
-                    if !created {
-                        created = self.create_table(options).await.map_err(Failed)?;
-                        if created {
+                    if !has_created {
+                        has_created = self.create_table(options).await.map_err(Failed)?;
+                        if has_created {
                             continue;
                         }
                     }
@@ -107,31 +115,27 @@ impl Store {
             }
             tokio::time::sleep(STATUS_PAUSE).await;
         }
-        Err(Failed(Error::new(
-            ErrorKind::TableNotReady,
-            format!("table {} is not active after a minute: try again later", self.schema.table),
-        )))
+
+        let message = format!("table {} is not active after a minute: try again later", self.schema.table);
+        Err(Failed(Error::new(ErrorKind::TableNotReady, message)))
     }
 
-    /// Returns `false` if the table exists: another replica has created it, or an old one is still being deleted.
+    /// Creates the table. Returns `false` if the table exists, because another replica has created it, or because an
+    /// old table of this name is still being deleted.
     async fn create_table(&self, options: &TableOptions) -> Result<bool, Error> {
         let Schema { table, partition_key, sort_key, .. } = &self.schema;
         let mut request = options.apply(self.attempts.client().create_table().table_name(table))?;
-        for (name, kind) in
-            std::iter::once((partition_key, KeyType::Hash)).chain(sort_key.iter().map(|name| (name, KeyType::Range)))
-        {
-            let element =
-                KeySchemaElement::builder().attribute_name(name).key_type(kind).build().map_err(invalid_request)?;
-            let definition = AttributeDefinition::builder()
-                .attribute_name(name)
-                .attribute_type(ScalarAttributeType::S)
-                .build()
-                .map_err(invalid_request)?;
-            request = request.key_schema(element).attribute_definitions(definition);
+        request = add_key_attribute(request, partition_key, KeyType::Hash)?;
+        if let Some(sort_key) = sort_key {
+            request = add_key_attribute(request, sort_key, KeyType::Range)?;
         }
-        // In one attempt: beside a second one, this call could not tell whether it has created the table.
+
+        // The request is not resent. With two attempts in flight, this call could not tell whether it created the
+        // table.
         let response = tokio::time::timeout(self.attempts.timeouts().response, CatchPanic::new(request.send())).await;
-        match response.map_err(|_| self.attempts.no_response_error(Op::CreateTable))? {
+        let result = response.map_err(|_| self.attempts.no_response_error(Op::CreateTable))?;
+
+        match result {
             Ok(_) => {
                 (self.meter)(Op::CreateTable, 0.0);
                 Ok(true)
@@ -144,11 +148,28 @@ impl Store {
     }
 }
 
+/// Adds a key attribute of the type string to the definition of a table.
+fn add_key_attribute(
+    request: CreateTableFluentBuilder,
+    name: &str,
+    key_type: KeyType,
+) -> Result<CreateTableFluentBuilder, Error> {
+    let element =
+        KeySchemaElement::builder().attribute_name(name).key_type(key_type).build().map_err(invalid_request)?;
+    let definition = AttributeDefinition::builder()
+        .attribute_name(name)
+        .attribute_type(ScalarAttributeType::S)
+        .build()
+        .map_err(invalid_request)?;
+
+    Ok(request.key_schema(element).attribute_definitions(definition))
+}
+
 /// How a missing table is created. An existing table is never changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use = "options do nothing until a table is made with them"]
 pub struct TableOptions {
-    /// Read and write capacity units. `None`: billed on demand.
+    /// The read and write capacity units. `None` if the table is billed on demand.
     provisioned: Option<(u32, u32)>,
     tags: Vec<(String, String)>,
     deletion_protection: bool,
@@ -199,9 +220,12 @@ impl TableOptions {
                 request.billing_mode(BillingMode::Provisioned).provisioned_throughput(units)
             }
         };
+
         for (key, value) in &self.tags {
-            request = request.tags(Tag::builder().key(key).value(value).build().map_err(invalid_request)?);
+            let tag = Tag::builder().key(key).value(value).build().map_err(invalid_request)?;
+            request = request.tags(tag);
         }
+
         if self.deletion_protection {
             request = request.deletion_protection_enabled(true);
         }
@@ -236,9 +260,9 @@ impl TableReport {
     fn new(schema: &Schema, description: &TableDescription) -> Self {
         Self {
             table: schema.table.clone(),
-            mismatch: mismatch(schema, description),
+            mismatch: key_mismatch(schema, description),
             is_eventually_consistent: is_eventually_consistent(description),
-            is_active: obstacle(description.table_status()).is_none(),
+            is_active: status_problem(description.table_status()).is_none(),
             status: description.table_status().cloned(),
             ttl_attribute: None,
         }
@@ -248,7 +272,7 @@ impl TableReport {
         self.status == Some(TableStatus::Deleting)
     }
 
-    /// Checks whether the table can carry locks.
+    /// Checks that the table can be used for locks now.
     pub(crate) fn check(&self, allow_eventually_consistent: bool) -> Result<(), Error> {
         let table = &self.table;
         if let Some(mismatch) = &self.mismatch {
@@ -256,6 +280,7 @@ impl TableReport {
                 format!("table {table} does not fit this client: {mismatch}; change the settings or use another table");
             return Err(Error::new(ErrorKind::TableIncompatible, message));
         }
+
         if self.is_eventually_consistent && !allow_eventually_consistent {
             let message = format!(
                 "table {table} is a global table with eventual consistency between Regions: two holders are possible. \
@@ -263,15 +288,16 @@ impl TableReport {
             );
             return Err(Error::new(ErrorKind::TableIncompatible, message));
         }
-        if let Some(obstacle) = obstacle(self.status.as_ref()) {
-            return Err(Error::new(ErrorKind::TableNotReady, format!("table {table} {obstacle}")));
+
+        if let Some(problem) = status_problem(self.status.as_ref()) {
+            return Err(Error::new(ErrorKind::TableNotReady, format!("table {table} {problem}")));
         }
         Ok(())
     }
 }
 
 /// Why a table with this status can't be used, and what to do about it.
-fn obstacle(status: Option<&TableStatus>) -> Option<&'static str> {
+fn status_problem(status: Option<&TableStatus>) -> Option<&'static str> {
     match status? {
         TableStatus::Creating => Some("is being created: wait until it is active"),
         TableStatus::Deleting => Some("is being deleted: wait until it is gone, and create it again"),
@@ -285,39 +311,40 @@ fn obstacle(status: Option<&TableStatus>) -> Option<&'static str> {
     }
 }
 
-/// How the table's keys differ from the client's settings.
-fn mismatch(schema: &Schema, table: &TableDescription) -> Option<String> {
+/// Describes how the table's keys differ from the client's settings. `None` if they match.
+fn key_mismatch(schema: &Schema, table: &TableDescription) -> Option<String> {
     let quoted = |name: Option<&str>| name.map_or("none".into(), |name| format!("{name:?}"));
-    let named = |kind: &KeyType| {
-        table.key_schema().iter().find(|element| element.key_type() == kind).map(KeySchemaElement::attribute_name)
+    let key_name = |key_type: &KeyType| {
+        table.key_schema().iter().find(|element| element.key_type() == key_type).map(KeySchemaElement::attribute_name)
     };
-    let (partition, sort) = (named(&KeyType::Hash), named(&KeyType::Range));
+
+    let partition = key_name(&KeyType::Hash);
     if partition != Some(schema.partition_key.as_str()) {
         let setting = &schema.partition_key;
         return Some(format!("its partition key is {}, the client's setting is {setting:?}", quoted(partition)));
     }
+
+    let sort = key_name(&KeyType::Range);
     if sort != schema.sort_key.as_deref() {
         let setting = quoted(schema.sort_key.as_deref());
         return Some(format!("its sort key is {}, the client's setting is {setting}", quoted(sort)));
     }
-    let not_text = table.attribute_definitions().iter().find(|definition| {
-        (Some(definition.attribute_name()) == partition || Some(definition.attribute_name()) == sort)
-            && definition.attribute_type() != &ScalarAttributeType::S
-    });
-    not_text.map(|definition| {
-        format!(
-            "its key {:?} has the type {}, text (S) is needed",
-            definition.attribute_name(),
-            definition.attribute_type()
-        )
-    })
+
+    for definition in table.attribute_definitions() {
+        let name = definition.attribute_name();
+        let is_key = Some(name) == partition || Some(name) == sort;
+        if is_key && definition.attribute_type() != &ScalarAttributeType::S {
+            return Some(format!("its key {name:?} has the type {}, text (S) is needed", definition.attribute_type()));
+        }
+    }
+    None
 }
 
-/// Whether the Regions of a global table agree only eventually.
+/// Whether the table is a global table whose Regions are only eventually consistent.
 ///
-/// The description's own field decides where it is set, since replicas may be missing from a description. It is not set
-/// for global tables of the first version, whose replicas `DescribeTable` does not list. A later global table without
-/// replicas has one Region.
+/// `MultiRegionConsistency` decides if the description has that field, because the description may omit replicas.
+/// Otherwise a table is global if it has replicas, or if it has the first version of global tables, whose replicas
+/// `DescribeTable` does not list. A global table of a later version without replicas has only one Region.
 fn is_eventually_consistent(table: &TableDescription) -> bool {
     match table.multi_region_consistency() {
         Some(MultiRegionConsistency::Strong) => false,

@@ -16,15 +16,32 @@ use super::format::key::Key;
 use super::transport::operation::{Op, op_of};
 use super::transport::permits::Permit;
 use super::transport::response_check::{invalid_response, shows_write};
-use super::transport::sdk_errors::{CatchPanic, is_refusal, no_retry_after_refusal};
+use super::transport::sdk_errors::{CatchPanic, no_retry_after_refusal, was_never_applied};
 use crate::error::Error;
 use crate::protocol::{Urgency, Write, WriteKind};
 
+/// Which attributes DynamoDB returns after it has applied an update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReturnedAttributes {
+    /// The whole item.
+    All,
+    /// Only the attributes that the update has set.
+    Updated,
+}
+
+/// DynamoDB's response to a conditional update, before the item is decoded.
+pub(super) enum UpdateOutcome {
+    /// The update was applied. Contains the [`ReturnedAttributes`], with their new values.
+    Applied(Option<Item>),
+    /// The condition did not hold. Contains the stored item, or `None` if there is no item.
+    Refused(Option<Item>),
+}
+
 impl Store {
-    /// Sends a write of the protocol, in several attempts if necessary.
+    /// Sends a claim, a renewal or a release, in several attempts if necessary.
     ///
-    /// All attempts are the same write. Its condition also names its own version, so that an attempt succeeds after an
-    /// earlier one was applied (R3).
+    /// All attempts send the same request. The condition also accepts the write's own version, so that an attempt
+    /// succeeds after an earlier attempt was applied (R3).
     pub(crate) async fn write(
         &self,
         permit: Permit,
@@ -36,37 +53,51 @@ impl Store {
         let attempt = |client: Client| async move {
             let expression = Expression::of(write, fields, &self.schema.partition_key);
             if op == Op::DeleteItem {
-                self.delete(&client, key, expression).await
-            } else {
-                self.update(&client, key, expression, matches!(write.kind, WriteKind::Claim { .. })).await
+                return self.delete_record(&client, key, expression).await;
             }
+
+            let returned = match write.kind {
+                WriteKind::Claim { .. } => ReturnedAttributes::All,
+                WriteKind::Renew | WriteKind::Release => ReturnedAttributes::Updated,
+            };
+            self.update_record(&client, key, expression, returned).await
         };
+
         self.attempts.send(op, permit, attempt).await
     }
 
-    /// Sends an operator's write, in several attempts if necessary. Returns the record as it is then.
+    /// Sends an operator's write, in several attempts if necessary. Whether the write is applied or refused, the result
+    /// contains the current record.
     pub(super) async fn admin_write(
         &self,
         key: &Key,
-        make: impl Fn() -> Expression + Send + Sync,
+        build_expression: impl Fn() -> Expression + Send + Sync,
     ) -> Result<Written, Error> {
         let attempt = |client: Client| {
-            let expression = make();
-            async move { self.update(&client, key, expression, true).await }
+            let expression = build_expression();
+            async move { self.update_record(&client, key, expression, ReturnedAttributes::All).await }
         };
-        self.attempts.send(Op::UpdateItem, self.permit(Urgency::Normal).await?, attempt).await
+
+        let permit = self.permit(Urgency::Normal).await?;
+        self.attempts.send(Op::UpdateItem, permit, attempt).await
     }
 
-    async fn update(
+    /// Sends one conditional update of a lock record, and decodes the record if the response contains all of it.
+    async fn update_record(
         &self,
         client: &Client,
         key: &Key,
         expression: Expression,
-        return_item: bool,
+        returned: ReturnedAttributes,
     ) -> Result<Written, Error> {
-        Ok(match self.update_item(client, key, expression, return_item).await? {
-            Ok(new) => Written::Applied(return_item.then(|| self.decode(new.as_ref(), key))),
-            Err(old) => Written::Refused(self.decode(old.as_ref(), key)),
+        let outcome = self.update_item(client, key, expression, returned).await?;
+
+        Ok(match outcome {
+            UpdateOutcome::Applied(item) => match returned {
+                ReturnedAttributes::All => Written::Applied(Some(self.decode(item.as_ref(), key))),
+                ReturnedAttributes::Updated => Written::Applied(None),
+            },
+            UpdateOutcome::Refused(item) => Written::Refused(self.decode(item.as_ref(), key)),
         })
     }
 
@@ -75,76 +106,88 @@ impl Store {
         client: &Client,
         key: &Key,
         expression: Expression,
-        return_item: bool,
+        returned: ReturnedAttributes,
     ) -> UpdateItemFluentBuilder {
+        // DynamoDB refuses an empty map of values.
+        let values = if expression.values.is_empty() { None } else { Some(expression.values) };
+
+        // R5: every update asks for attributes, because they prove that it was applied. They use no capacity.
+        let return_values = match returned {
+            ReturnedAttributes::All => ReturnValue::AllNew,
+            ReturnedAttributes::Updated => ReturnValue::UpdatedNew,
+        };
+
         client
             .update_item()
             .table_name(&self.schema.table)
             .set_key(Some(self.key_attributes(key)))
             .update_expression(expression.update)
             .condition_expression(expression.condition)
-            .set_expression_attribute_names(Some(expression.names))
-            // DynamoDB refuses an empty map.
-            .set_expression_attribute_values((!expression.values.is_empty()).then_some(expression.values))
-            // R5: the returned values prove that the write was applied. They use no capacity.
-            .return_values(if return_item { ReturnValue::AllNew } else { ReturnValue::UpdatedNew })
+            .set_expression_attribute_names(Some(expression.attribute_names))
+            .set_expression_attribute_values(values)
+            .return_values(return_values)
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
             .return_consumed_capacity(ReturnConsumedCapacity::Total)
     }
 
-    /// Sends one conditional update. `Ok` has the new attributes, all of them with `return_item`. `Err` has the item
-    /// that did not satisfy the condition.
+    /// Sends one conditional update of any item. A successful response without proof of the write is an error (R5).
     pub(super) async fn update_item(
         &self,
         client: &Client,
         key: &Key,
         expression: Expression,
-        return_item: bool,
-    ) -> Result<Result<Option<Item>, Option<Item>>, Error> {
+        returned: ReturnedAttributes,
+    ) -> Result<UpdateOutcome, Error> {
         let is_claim = expression.is_claim;
-        let version = expression.values.get(":version").cloned();
-        let request = self.update_request(client, key, expression, return_item);
+        let new_version = expression.values.get(":version").cloned();
+        let request = self.update_request(client, key, expression, returned);
+
         let result = if is_claim {
-            // R13: the SDK does not retry a refused claim, so that candidates do not use up the table's capacity.
+            // R13: the SDK must not retry a refused claim, so that candidates do not use up the table's capacity.
             CatchPanic::new(request.customize().config_override(no_retry_after_refusal()).send()).await
         } else {
             CatchPanic::new(request.send()).await
         };
+
         match result {
-            Ok(output) if !shows_write(output.attributes(), version.as_ref()) => {
+            Ok(output) if !shows_write(output.attributes(), new_version.as_ref()) => {
                 Err(invalid_response(Op::UpdateItem, &self.schema.table))
             }
             Ok(output) => {
                 self.record_capacity(Op::UpdateItem, output.consumed_capacity());
-                Ok(Ok(output.attributes))
+                Ok(UpdateOutcome::Applied(output.attributes))
             }
             Err(error) => match error.as_service_error() {
                 Some(UpdateItemError::ConditionalCheckFailedException(failed)) => {
                     (self.meter)(Op::UpdateItem, refusal_units(failed.item()));
-                    Ok(Err(failed.item().cloned()))
+                    Ok(UpdateOutcome::Refused(failed.item().cloned()))
                 }
                 _ => {
-                    let never_applied = is_refusal(&error);
+                    let was_never_applied = was_never_applied(&error);
                     let error = self.request_error(Op::UpdateItem, error);
-                    Err(if never_applied { error.never_applied() } else { error })
+                    if was_never_applied { Err(error.never_applied()) } else { Err(error) }
                 }
             },
         }
     }
 
-    async fn delete(&self, client: &Client, key: &Key, expression: Expression) -> Result<Written, Error> {
-        // If the condition also accepts an absent record, the response may show no item.
+    /// Sends one conditional deletion of a lock record, which is the release of a lock with `delete_on_release`.
+    async fn delete_record(&self, client: &Client, key: &Key, expression: Expression) -> Result<Written, Error> {
+        // R5: the deleted item in the response proves the deletion. But if the condition also accepts an absent record,
+        // a valid response may have no item.
         let must_return_item = !expression.condition.contains("attribute_not_exists");
+
         let request = client
             .delete_item()
             .table_name(&self.schema.table)
             .set_key(Some(self.key_attributes(key)))
             .condition_expression(expression.condition)
-            .set_expression_attribute_names(Some(expression.names))
+            .set_expression_attribute_names(Some(expression.attribute_names))
             .set_expression_attribute_values(Some(expression.values))
             .return_values(ReturnValue::AllOld)
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
+
         match CatchPanic::new(request.send()).await {
             Ok(output) if must_return_item && output.attributes().is_none() => {
                 Err(invalid_response(Op::DeleteItem, &self.schema.table))
@@ -164,13 +207,14 @@ impl Store {
     }
 }
 
-/// A refused write uses a unit for each KB of the item that refused it, which the response does not report.
+/// Estimates the capacity that a refused write has used, because the response does not report it. DynamoDB charges one
+/// unit per KB of the stored item.
 fn refusal_units(item: Option<&Item>) -> f64 {
     let units = item.map_or(0, item_bytes).div_ceil(1_024).max(1);
     u32::try_from(units).map_or(f64::MAX, f64::from)
 }
 
-/// About the size by which DynamoDB charges.
+/// Approximates the size of an item as DynamoDB calculates it for capacity units.
 fn item_bytes(item: &Item) -> usize {
     item.iter().map(|(name, value)| name.len() + value_bytes(value)).sum()
 }

@@ -22,20 +22,25 @@ pub(crate) const PAUSE: &str = "electionPause";
 pub(crate) const PAUSES: &str = "pauseCount";
 pub(crate) const END_REASON: &str = "endReason";
 pub(crate) const ENDED_AT: &str = "endedAt";
-/// In the records of schedules alone.
+/// Only the records of schedules and their jobs have this attribute.
 pub(crate) const SCHEDULE: &str = "scheduleState";
-/// In the histories of elections alone.
+/// Only the histories of elections have this attribute.
 pub(crate) const TERMS: &str = "pastTerms";
-/// In maps of shards alone. This name and the next two are not reserved, since users' locks may already have them.
+
+// The following names are not reserved, because users' locks may already have additional attributes with these names.
+
+/// The map of a group of shards, in that group's record.
 pub(crate) const SHARD_MAP: &str = "shardMap";
-/// In checkpoints of shards alone.
+/// Orders the writes to a shard's checkpoint that have the same fencing token.
 pub(crate) const CHECKPOINT: &str = "checkpointNumber";
+/// When a shard's checkpoint was saved.
 #[cfg(feature = "shards")]
 pub(crate) const SAVED_AT: &str = "savedAtMillis";
-/// The data of a lock, while an election uses its record. This name and the next one are not reserved either.
+/// The data of a lock, while an election uses the lock's record.
 pub(crate) const LOCK_DATA: &str = "dataOfLock";
 /// The command line's copy of the keys of `lock --once`.
 pub(crate) const ONCE_KEYS: &str = "onceKeys";
+
 /// Reserved names: neither a key nor an additional attribute may use them.
 pub(crate) const ALL: [&str; 20] = [
     OWNER,

@@ -1,8 +1,7 @@
-//! Builds the expressions of conditional writes. Every name and every value is a placeholder, so that no text of users
-//! becomes part of an expression.
+//! Builds the expressions of conditional writes. Every attribute name and every value is passed through a placeholder,
+//! so that no text of users becomes part of an expression.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
@@ -15,140 +14,142 @@ use super::stamp::stamp;
 use crate::protocol::{Version, Write, WriteKind};
 use crate::timing::MIN_LEASE;
 
-/// The count of pauses is below `:pauses`, absent or no number: damage must not refuse writes for ever.
+/// The condition that the record's count of pauses is below `:pauses`. It also holds if the count is absent or is not a
+/// number, because a damaged count must not block all writes.
 pub(in crate::store) const FEWER_PAUSES: &str = "(attribute_not_exists(#pauses) OR NOT #pauses >= :pauses)";
 
-/// The expressions of one request, with their placeholders.
+/// The update expression and the condition expression of one request, with the definitions of their placeholders.
 #[derive(Debug)]
 pub(in crate::store) struct Expression {
+    /// Empty until [`finish`](Self::finish) is called.
     pub(in crate::store) update: String,
     pub(in crate::store) condition: String,
-    pub(in crate::store) names: HashMap<String, String>,
+    /// The attribute names, by their placeholders such as `#version`.
+    pub(in crate::store) attribute_names: HashMap<String, String>,
+    /// The values, by their placeholders such as `:version`.
     pub(in crate::store) values: HashMap<String, AttributeValue>,
     pub(in crate::store) is_claim: bool,
-    set: String,
-    remove: String,
+    /// The assignments of the `SET` clause so far, separated by commas.
+    set_clause: String,
+    /// The attributes of the `REMOVE` clause so far, separated by commas.
+    remove_clause: String,
 }
 
 impl Expression {
-    /// Reserves the memory that a heartbeat needs, so that nothing grows while one is built.
+    /// Creates an empty expression with enough capacity for a heartbeat, so that building a heartbeat reallocates
+    /// nothing.
     pub(in crate::store) fn new() -> Self {
         const PLACEHOLDERS: usize = 7;
-        const CHANGES: usize = 96;
+        const SET_CLAUSE_BYTES: usize = 96;
+
         Self {
             update: String::new(),
             condition: String::new(),
-            names: HashMap::with_capacity(PLACEHOLDERS),
+            attribute_names: HashMap::with_capacity(PLACEHOLDERS),
             values: HashMap::with_capacity(PLACEHOLDERS),
             is_claim: false,
-            set: String::with_capacity(CHANGES),
-            remove: String::new(),
+            set_clause: String::with_capacity(SET_CLAUSE_BYTES),
+            remove_clause: String::new(),
         }
     }
 
-    /// The update and the condition of a write of the protocol.
+    /// The expressions of a claim, a renewal or a release. A release that deletes the record has only a condition.
     pub(in crate::store) fn of(write: &Write, fields: &RecordFields, partition_key: &str) -> Self {
-        let mut this = Self::new();
-        this.condition(write, partition_key);
-        if !(write.kind == WriteKind::Release && fields.delete_on_release) {
-            this.changes(write, fields);
-            this.finish();
+        let mut expression = Self::new();
+        expression.build_condition(write, partition_key);
+
+        let is_deletion = write.kind == WriteKind::Release && fields.delete_on_release;
+        if !is_deletion {
+            expression.build_update(write, fields);
         }
-        this
+        expression
     }
 
-    /// R3: the record must have one of the versions that the write names. A renewal also requires that the record is
-    /// not marked released. A write that may create the record also accepts that there is none.
-    ///
-    /// R15: a claim also requires that the record is not paused, and was not since its read. A renewal may require that
-    /// nobody has asked the holder to step down, which is how it hears of that.
-    fn condition(&mut self, write: &Write, partition_key: &str) {
-        // Long enough for a renewal, so that it does not grow.
+    /// Builds the condition under which DynamoDB applies `write`.
+    fn build_condition(&mut self, write: &Write, partition_key: &str) {
+        // The capacity is enough for a renewal, so that a heartbeat does not reallocate.
         let mut condition = String::with_capacity(160);
+
+        // A write that may create the record is also applied if there is no record.
         if write.or_absent {
-            self.name("#key", partition_key);
+            self.define_name("#key", partition_key);
             condition.push_str("attribute_not_exists(#key) OR (");
         }
-        self.name("#version", attribute::VERSION);
+
+        // R3: the record must have one of the versions that the write accepts.
+        self.define_name("#version", attribute::VERSION);
         condition.push_str("#version IN (");
         for (index, version) in write.accepted_versions.iter().enumerate() {
             let placeholder = format!(":known{index}");
-            condition.extend([if index > 0 { ", " } else { "" }, &placeholder]);
+            if index > 0 {
+                condition.push_str(", ");
+            }
+            condition.push_str(&placeholder);
             self.values.insert(placeholder, string(version.as_str()));
         }
         condition.push(')');
-        let absent = match write.kind {
+
+        // R3: a renewal is refused if another client has marked the record released. R15: it may also be refused after
+        // an operator's request to step down, which is how the holder learns of that request. A claim is refused while
+        // the election is paused.
+        let must_be_absent: &[(&str, &str)] = match write.kind {
             WriteKind::Renew if write.unless_asked => {
-                &[("#released", attribute::RELEASED), ("#request", attribute::STEP_DOWN)][..]
+                &[("#released", attribute::RELEASED), ("#request", attribute::STEP_DOWN)]
             }
             WriteKind::Renew => &[("#released", attribute::RELEASED)],
             WriteKind::Claim { .. } => &[("#pause", attribute::PAUSE)],
             WriteKind::Release => &[],
         };
-        for (placeholder, name) in absent {
-            self.name(placeholder, name);
+        for (placeholder, name) in must_be_absent {
+            self.define_name(placeholder, name);
             condition.extend([" AND attribute_not_exists(", placeholder, ")"]);
         }
-        if let (WriteKind::Claim { .. }, Some(next)) = (write.kind, write.pauses.checked_add(1)) {
-            self.name("#pauses", attribute::PAUSES);
-            self.values.insert(":pauses".into(), AttributeValue::N(next.to_string()));
+
+        // R15: a claim is also refused if the election was paused since the candidate's read, even if it was resumed.
+        // The count `u64::MAX` stands for a damaged count, which is not checked.
+        if let WriteKind::Claim { .. } = write.kind
+            && let Some(next_pause) = write.pauses.checked_add(1)
+        {
+            self.define_name("#pauses", attribute::PAUSES);
+            self.define_value(":pauses", number(next_pause));
             condition.extend([" AND ", FEWER_PAUSES]);
         }
+
         if write.or_absent {
             condition.push(')');
         }
         self.condition = condition;
     }
 
-    fn changes(&mut self, write: &Write, fields: &RecordFields) {
-        self.version_and_stamp(&write.version);
+    /// Builds the changes that `write` makes to the record.
+    fn build_update(&mut self, write: &Write, fields: &RecordFields) {
+        self.set_version_and_stamp(&write.version);
+
         match write.kind {
-            WriteKind::Claim { fencing_token: token } => self.claim(write, fields, token),
-            // R1: every renewal writes the whole state that the holder wants.
-            WriteKind::Renew => {
-                self.schedule(write, fields);
-                if let Some(token) = fields.sealed {
-                    self.token(token);
-                }
-            }
-            WriteKind::Release => {
-                if write.or_absent {
-                    self.like_released_lock(&fields.owner, fields.lease_format);
-                } else {
-                    self.released();
-                }
-                let withdrawn = write.withdrawn_fencing_token.filter(|_| fields.token_change == TokenChange::Set);
-                match (fields.sealed.or(withdrawn), fields.token_change) {
-                    (Some(token), _) => self.token(token),
-                    // R6: this may take back a claim that was never applied. With our stamp, the token of another
-                    // client would then look like one of ours.
-                    (None, TokenChange::Forget) => self.remove("#token", attribute::TOKEN),
-                    (None, TokenChange::Keep | TokenChange::Set) => {}
-                }
-                if fields.is_crash {
-                    self.set("#why", attribute::END_REASON, ":why", string(CRASHED));
-                }
-                if let Some(end) = &fields.end {
-                    self.set("#why", attribute::END_REASON, ":why", string(end.reason_text()));
-                    self.set("#ended", attribute::ENDED_AT, ":ended", string(&*end.at));
-                }
-            }
+            WriteKind::Claim { fencing_token } => self.add_claim(write, fields, fencing_token),
+            WriteKind::Renew => self.add_renewal(write, fields),
+            WriteKind::Release => self.add_release(write, fields),
         }
-        self.data(&fields.data);
+
+        self.change_data(&fields.data);
+        self.finish();
     }
 
-    fn claim(&mut self, write: &Write, fields: &RecordFields, token: u64) {
+    /// Installs a new holder, and removes the attributes that describe the previous term.
+    fn add_claim(&mut self, write: &Write, fields: &RecordFields, fencing_token: u64) {
         self.is_claim = true;
+
         self.set("#owner", attribute::OWNER, ":owner", string(&*fields.owner));
         self.set("#acquired", attribute::ACQUIRED_AT, ":acquired", string(&*fields.acquired_at));
         match fields.token_change {
             TokenChange::Keep => {}
-            TokenChange::Set => self.token(token),
+            TokenChange::Set => self.set_fencing_token(fencing_token),
             TokenChange::Forget => self.remove("#token", attribute::TOKEN),
         }
         self.remove("#released", attribute::RELEASED);
-        self.schedule(write, fields);
-        // The plan of the previous holder would mislead followers.
+
+        // Any part of the previous holder's plan that remained would mislead followers.
+        self.set_lease_and_plan(write, fields);
         if write.plan.heartbeat.is_none() {
             self.remove("#heartbeat", attribute::HEARTBEAT);
         }
@@ -160,11 +161,14 @@ impl Expression {
             None => self.remove("#candidate", attribute::CANDIDATE),
         }
         self.remove("#ending", attribute::ENDING);
-        // R15: what a holder finds here must have been written during its own term.
+
+        // R15: a request to step down and a nomination apply to one term, so the new holder must not find the old ones.
         self.remove("#request", attribute::STEP_DOWN);
         self.remove("#nomination", attribute::NOMINATION);
+
         self.remove("#why", attribute::END_REASON);
         self.remove("#ended", attribute::ENDED_AT);
+
         for (index, (name, value)) in fields.attributes.iter().enumerate() {
             self.set(&format!("#more{index}"), name, &format!(":more{index}"), value.clone());
         }
@@ -173,90 +177,139 @@ impl Expression {
         }
     }
 
-    pub(in crate::store) fn data(&mut self, change: &DataChange) {
+    /// Writes the whole state that the holder wants, because an earlier renewal may or may not have been applied (R1).
+    fn add_renewal(&mut self, write: &Write, fields: &RecordFields) {
+        self.set_lease_and_plan(write, fields);
+        if let Some(fencing_token) = fields.sealed {
+            self.set_fencing_token(fencing_token);
+        }
+    }
+
+    /// Marks the record released, and records why and when the lease has ended.
+    fn add_release(&mut self, write: &Write, fields: &RecordFields) {
+        // If this release creates the record, it must write all attributes that a valid record needs.
+        if write.or_absent {
+            self.set_released_lock_attributes(&fields.owner, fields.lease_format);
+        } else {
+            self.mark_released();
+        }
+
+        if let Some(fencing_token) = fields.sealed {
+            self.set_fencing_token(fencing_token);
+        } else {
+            match (fields.token_change, write.withdrawn_fencing_token) {
+                (TokenChange::Set, Some(fencing_token)) => self.set_fencing_token(fencing_token),
+                // R6: this release may take back a claim that was never applied, so the record may still have another
+                // client's fencing token. Our stamp would make that fencing token trusted.
+                (TokenChange::Forget, _) => self.remove("#token", attribute::TOKEN),
+                (TokenChange::Set, None) | (TokenChange::Keep, _) => {}
+            }
+        }
+
+        if fields.is_crash {
+            self.set("#why", attribute::END_REASON, ":why", string(CRASHED));
+        }
+        if let Some(end) = &fields.end {
+            self.set("#why", attribute::END_REASON, ":why", string(end.reason_text()));
+            self.set("#ended", attribute::ENDED_AT, ":ended", string(&*end.at));
+        }
+    }
+
+    pub(in crate::store) fn change_data(&mut self, change: &DataChange) {
         match change {
             DataChange::Keep => {}
             DataChange::Set(data) => {
                 self.set("#data", attribute::DATA, ":data", AttributeValue::B(Blob::new(data.clone())));
             }
             DataChange::SetIfAbsent(data) => {
-                self.name("#data", attribute::DATA);
-                self.values.insert(":data".into(), AttributeValue::B(Blob::new(data.clone())));
-                separated(&mut self.set).push_str("#data = if_not_exists(#data, :data)");
+                self.define_name("#data", attribute::DATA);
+                self.define_value(":data", AttributeValue::B(Blob::new(data.clone())));
+                append_to_list(&mut self.set_clause, &["#data = if_not_exists(#data, :data)"]);
             }
             DataChange::Clear => self.remove("#data", attribute::DATA),
         }
     }
 
-    fn schedule(&mut self, write: &Write, fields: &RecordFields) {
+    fn set_lease_and_plan(&mut self, write: &Write, fields: &RecordFields) {
         self.set("#lease", attribute::LEASE, ":lease", string(fields.lease_format.format(write.lease)));
-        let millis = |time: Duration| AttributeValue::N(time.as_millis().to_string());
+
         if let Some(heartbeat) = write.plan.heartbeat {
-            self.set("#heartbeat", attribute::HEARTBEAT, ":heartbeat", millis(heartbeat));
+            self.set("#heartbeat", attribute::HEARTBEAT, ":heartbeat", number(heartbeat.as_millis()));
         }
         if let Some(ending) = write.plan.ending {
-            self.set("#ending", attribute::ENDING, ":ending", millis(ending));
+            self.set("#ending", attribute::ENDING, ":ending", number(ending.as_millis()));
         }
-        if let Some(poll) = write.plan.poll_interval {
-            self.set("#poll", attribute::POLL, ":poll", millis(poll));
+        if let Some(poll_interval) = write.plan.poll_interval {
+            self.set("#poll", attribute::POLL, ":poll", number(poll_interval.as_millis()));
         }
     }
 
     /// Sets the version, and the stamp that marks the record as written by this crate.
-    pub(in crate::store) fn version_and_stamp(&mut self, version: &Version) {
-        self.version(version);
+    pub(in crate::store) fn set_version_and_stamp(&mut self, version: &Version) {
+        self.set_version(version);
         self.set("#stamp", attribute::STAMP, ":stamp", string(stamp(version)));
     }
 
-    /// Sets the version alone, for records whose other attributes must not become trusted.
-    pub(in crate::store) fn version(&mut self, version: &Version) {
+    /// Sets the version without the stamp, for records whose other attributes must not become trusted.
+    pub(in crate::store) fn set_version(&mut self, version: &Version) {
         self.set("#version", attribute::VERSION, ":version", string(version.as_str()));
     }
 
-    pub(in crate::store) fn token(&mut self, token: u64) {
-        // R6: SET, not ADD, since a write that is applied twice must raise the token only once.
-        self.set("#token", attribute::TOKEN, ":token", AttributeValue::N(token.to_string()));
+    pub(in crate::store) fn set_fencing_token(&mut self, fencing_token: u64) {
+        // R6: this uses `SET` instead of `ADD`, so that a write that is applied twice raises the fencing token only
+        // once.
+        self.set("#token", attribute::TOKEN, ":token", number(fencing_token));
     }
 
-    pub(in crate::store) fn released(&mut self) {
-        // Exactly the text "1": with any other value, the Java client could never acquire the lock.
+    pub(in crate::store) fn mark_released(&mut self) {
+        // The value must be exactly the text "1". With any other value, the Java client could never acquire the lock.
         self.set("#released", attribute::RELEASED, ":released", string("1"));
     }
 
-    /// Makes a record that holds no lock a valid lock record all the same, which the listings of other clients expect.
-    pub(in crate::store) fn like_released_lock(&mut self, owner: &str, lease_format: LeaseFormat) {
+    /// Sets an owner, a lease and the release mark, which together with a version make an item a valid, released lock
+    /// record. Side records need them too, because other clients expect only lock records when they list the table.
+    pub(in crate::store) fn set_released_lock_attributes(&mut self, owner: &str, lease_format: LeaseFormat) {
         self.set("#owner", attribute::OWNER, ":owner", string(owner));
         self.set("#lease", attribute::LEASE, ":lease", string(lease_format.format(MIN_LEASE)));
-        self.released();
+        self.mark_released();
     }
 
-    pub(in crate::store) fn name(&mut self, placeholder: &str, name: &str) {
-        self.names.insert(placeholder.to_owned(), name.to_owned());
+    /// Makes `placeholder` stand for the attribute `name`.
+    pub(in crate::store) fn define_name(&mut self, placeholder: &str, name: &str) {
+        self.attribute_names.insert(placeholder.to_owned(), name.to_owned());
     }
 
+    /// Makes `placeholder` stand for `value`.
+    pub(in crate::store) fn define_value(&mut self, placeholder: &str, value: AttributeValue) {
+        self.values.insert(placeholder.to_owned(), value);
+    }
+
+    /// Makes the update set the attribute `name` to `value`, and defines both placeholders.
     pub(in crate::store) fn set(
         &mut self,
-        placeholder: &str,
+        name_placeholder: &str,
         name: &str,
         value_placeholder: &str,
         value: AttributeValue,
     ) {
-        self.name(placeholder, name);
-        self.values.insert(value_placeholder.to_owned(), value);
-        separated(&mut self.set).extend([placeholder, " = ", value_placeholder]);
+        self.define_name(name_placeholder, name);
+        self.define_value(value_placeholder, value);
+        append_to_list(&mut self.set_clause, &[name_placeholder, " = ", value_placeholder]);
     }
 
+    /// Makes the update remove the attribute `name`, and defines its placeholder.
     pub(in crate::store) fn remove(&mut self, placeholder: &str, name: &str) {
-        self.name(placeholder, name);
-        separated(&mut self.remove).push_str(placeholder);
+        self.define_name(placeholder, name);
+        append_to_list(&mut self.remove_clause, &[placeholder]);
     }
 
-    /// Joins the changes into the update expression.
+    /// Joins the `SET` and `REMOVE` clauses into [`update`](Self::update).
     pub(in crate::store) fn finish(&mut self) {
-        let separator = if self.set.is_empty() { "" } else { " " };
-        self.update = if self.set.is_empty() { String::new() } else { format!("SET {}", self.set) };
-        if !self.remove.is_empty() {
-            self.update.extend([separator, "REMOVE ", &self.remove]);
+        self.update = if self.set_clause.is_empty() { String::new() } else { format!("SET {}", self.set_clause) };
+
+        if !self.remove_clause.is_empty() {
+            let separator = if self.update.is_empty() { "" } else { " " };
+            self.update.extend([separator, "REMOVE ", &self.remove_clause]);
         }
     }
 }
@@ -265,16 +318,24 @@ pub(in crate::store) fn string(text: impl Into<String>) -> AttributeValue {
     AttributeValue::S(text.into())
 }
 
-/// Ends the last entry of a list with a comma, so that the next entry can be appended.
-fn separated(list: &mut String) -> &mut String {
+pub(in crate::store) fn number(value: impl ToString) -> AttributeValue {
+    AttributeValue::N(value.to_string())
+}
+
+/// Appends one entry, which consists of these `parts`, to a comma-separated list.
+fn append_to_list(list: &mut String, parts: &[&str]) {
     if !list.is_empty() {
         list.push_str(", ");
     }
-    list
+    for part in parts {
+        list.push_str(part);
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::protocol::Plan;
 
@@ -344,7 +405,7 @@ mod tests {
             for user in ["owner SET", "team", "blue", "old", "hello", "ownerName", "recordVersionNumber"] {
                 assert!(!text.contains(user), "{text}");
             }
-            for placeholder in expression.names.keys().chain(expression.values.keys()) {
+            for placeholder in expression.attribute_names.keys().chain(expression.values.keys()) {
                 assert!(text.contains(placeholder.as_str()), "{placeholder} unused in {text}");
             }
         }
@@ -355,6 +416,6 @@ mod tests {
         let deleting = RecordFields { delete_on_release: true, token_change: TokenChange::Keep, ..fields() };
         let expression = Expression::of(&write(WriteKind::Release, false), &deleting, "key");
         assert!(expression.update.is_empty());
-        assert_eq!(expression.names.len(), 1);
+        assert_eq!(expression.attribute_names.len(), 1);
     }
 }

@@ -15,7 +15,7 @@ pub(crate) struct RecordFields {
     pub(crate) owner: String,
     pub(crate) lease_format: LeaseFormat,
     pub(crate) data: DataChange,
-    /// The name under which operators can nominate the holder. `None`: it takes part in no election.
+    /// The name under which operators can nominate the holder. `None` if the holder takes part in no election.
     pub(crate) candidate: Option<Arc<str>>,
     /// Additional attributes: the claim sets them, and later writes keep them.
     pub(crate) attributes: Vec<(String, AttributeValue)>,
@@ -23,11 +23,11 @@ pub(crate) struct RecordFields {
     pub(crate) removed: Vec<String>,
     pub(crate) acquired_at: String,
     pub(crate) token_change: TokenChange,
-    /// The token that was sealed in the fence record, once there is one.
+    /// The fencing token that was sealed in the fence record. `None` before the seal, and without a fence record.
     pub(crate) sealed: Option<u64>,
-    /// What the release says about the end.
+    /// Why and when the lease ended. The release stores both.
     pub(crate) end: Option<RecordedEnd>,
-    /// The release is sent after the death of the holder.
+    /// Whether the write is a release that another process sends after the holder's death.
     pub(crate) is_crash: bool,
     pub(crate) delete_on_release: bool,
 }
@@ -54,34 +54,39 @@ pub(crate) enum DataChange {
 /// What a claim does to the record's fencing token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum TokenChange {
-    /// Leaves it as it is, since this client uses no tokens.
+    /// Leaves the stored fencing token unchanged, because this client uses no fencing tokens.
     Keep,
+    /// Stores the fencing token of the claim.
     #[default]
     Set,
-    /// Removes it. The tokens issued so far are unknown, and every later holder must be able to see that.
+    /// Removes the stored fencing token. The largest fencing token issued so far is unknown, and later holders must be
+    /// able to see that.
     Forget,
 }
 
 /// The result of a conditional write.
 #[derive(Debug)]
 pub(crate) enum Written {
-    /// With the record as it is now, after a claim or an operator's write.
+    /// The write was applied. After a claim or an operator's write, contains the updated record.
     Applied(Option<StoredItem>),
-    /// The condition did not hold. With the record as it was.
+    /// The condition did not hold. Contains the stored item against which the condition was checked.
     Refused(StoredItem),
 }
 
-/// DynamoDB's limit for a whole item.
+/// DynamoDB's limit for a whole item, in bytes.
 const MAX_ITEM: usize = 400 * 1024;
 
-/// Refuses data that can never fit into a record. DynamoDB refuses the rest, since only the table knows what else the
-/// record holds.
-pub(crate) fn check_data(data: &DataChange) -> Result<(), Error> {
-    match data {
-        DataChange::Set(data) | DataChange::SetIfAbsent(data) if data.len() >= MAX_ITEM => Err(Error::new(
-            ErrorKind::InvalidInput,
-            format!("the data has {} bytes: a record holds less than {MAX_ITEM}, keep it elsewhere", data.len()),
-        )),
-        DataChange::Keep | DataChange::Set(_) | DataChange::SetIfAbsent(_) | DataChange::Clear => Ok(()),
+/// Refuses data that can never fit into a record. Smaller data may not fit either, depending on the record's other
+/// attributes, but only DynamoDB can check that.
+pub(crate) fn check_data(change: &DataChange) -> Result<(), Error> {
+    let bytes = match change {
+        DataChange::Set(data) | DataChange::SetIfAbsent(data) => data.len(),
+        DataChange::Keep | DataChange::Clear => return Ok(()),
+    };
+
+    if bytes >= MAX_ITEM {
+        let message = format!("the data has {bytes} bytes: a record holds less than {MAX_ITEM}, keep it elsewhere");
+        return Err(Error::new(ErrorKind::InvalidInput, message));
     }
+    Ok(())
 }

@@ -1,6 +1,5 @@
 //! Reads and checks the instructions of operators in a record (R15).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use aws_sdk_dynamodb::types::AttributeValue;
@@ -10,7 +9,7 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{Instruction, Instructions};
 use crate::store::error_text::breaks_a_line;
 
-/// Texts of an instruction are at most this long, in bytes. With three of them, a record still uses one write unit.
+/// The longest text in an instruction, in bytes. A record with three such texts still costs only one write unit.
 const MAX_TEXT: usize = 256;
 
 /// Refuses texts that are too long for a record, or that would garble a log.
@@ -20,10 +19,16 @@ pub(crate) fn check_instruction(instruction: &Instruction) -> Result<(), Error> 
         ("the reason", instruction.reason.as_ref()),
         ("the candidate's name", instruction.candidate.as_ref()),
     ];
-    texts.into_iter().filter_map(|(what, text)| Some((what, text?))).try_for_each(|(what, text)| check_text(what, text))
+
+    for (what, text) in texts {
+        if let Some(text) = text {
+            check_text(what, text)?;
+        }
+    }
+    Ok(())
 }
 
-/// The same for one text. `what` says whose it is.
+/// Refuses a text that is empty or too long, or that would garble a log. `what` names the text in the error message.
 pub(crate) fn check_text(what: &str, text: &str) -> Result<(), Error> {
     let problem = match text {
         "" => "is empty",
@@ -34,6 +39,7 @@ pub(crate) fn check_text(what: &str, text: &str) -> Result<(), Error> {
     Err(Error::new(ErrorKind::InvalidInput, format!("{what} {problem}: use a short text in one line")))
 }
 
+/// Encodes an instruction as a DynamoDB map.
 pub(in crate::store) fn to_value(instruction: &Instruction) -> AttributeValue {
     let texts = [
         ("id", Some(&instruction.id)),
@@ -42,15 +48,25 @@ pub(in crate::store) fn to_value(instruction: &Instruction) -> AttributeValue {
         ("at", Some(&instruction.at)),
         ("candidate", instruction.candidate.as_ref()),
     ];
-    let texts = texts.into_iter().filter_map(|(name, text)| Some((name.to_owned(), AttributeValue::S(text?.clone()))));
-    let at_once = instruction.at_once.then(|| ("atOnce".to_owned(), AttributeValue::Bool(true)));
-    AttributeValue::M(texts.chain(at_once).collect())
+
+    let mut fields = Item::new();
+    for (name, text) in texts {
+        if let Some(text) = text {
+            fields.insert(name.to_owned(), AttributeValue::S(text.clone()));
+        }
+    }
+    if instruction.at_once {
+        fields.insert("atOnce".to_owned(), AttributeValue::Bool(true));
+    }
+    AttributeValue::M(fields)
 }
 
-/// The instruction in this attribute. Its presence counts, so what is unreadable in it is left out.
+/// Decodes the instruction in one attribute. An instruction is in force whenever its attribute is present, so
+/// unreadable fields get default values.
 fn instruction(item: &Item, attribute: &str) -> Option<Instruction> {
     let fields = item.get(attribute)?.as_m().ok();
-    let text = |name: &str| fields.and_then(|fields: &HashMap<_, _>| fields.get(name)?.as_s().ok()).cloned();
+    let text = |name: &str| fields?.get(name)?.as_s().ok().cloned();
+
     Some(Instruction {
         id: text("id").unwrap_or_default(),
         by: text("by").unwrap_or_default(),
@@ -61,10 +77,17 @@ fn instruction(item: &Item, attribute: &str) -> Option<Instruction> {
     })
 }
 
-/// A fraction or an overlarge number counts as the largest, with which a claim's condition omits the count.
+/// Reads how many times the record was paused. `None` if the count is absent or unreadable.
 fn pauses(item: &Item) -> Option<u64> {
-    let count = item.get(attribute::PAUSES)?.as_n().ok()?;
-    count.parse().ok().or_else(|| (count.parse::<f64>().ok()? >= 1.0).then_some(u64::MAX))
+    let digits = item.get(attribute::PAUSES)?.as_n().ok()?;
+    if let Ok(count) = digits.parse() {
+        return Some(count);
+    }
+
+    // The count is fractional, negative or too large. If it is at least 1, it could make the condition of every claim
+    // fail. Such a count is read as `u64::MAX`, for which a claim's condition does not check the count.
+    let count: f64 = digits.parse().ok()?;
+    if count >= 1.0 { Some(u64::MAX) } else { None }
 }
 
 /// All instructions in a record, if there are any.
@@ -75,7 +98,7 @@ pub(in crate::store) fn instructions(item: &Item) -> Option<Arc<Instructions>> {
         pause: instruction(item, attribute::PAUSE),
         pauses: pauses(item).unwrap_or_default(),
     };
-    (all != Instructions::default()).then(|| Arc::new(all))
+    if all == Instructions::default() { None } else { Some(Arc::new(all)) }
 }
 
 #[cfg(test)]

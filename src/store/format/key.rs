@@ -6,12 +6,13 @@ use std::sync::Arc;
 use crate::error::{Error, ErrorKind};
 use crate::store::error_text::breaks_a_line;
 
-/// DynamoDB's limit for a partition key.
-const MAX_STORED: usize = 2_048;
-/// Leaves room for the suffix of the lock's fence record.
-const MAX_PARTITION: usize = MAX_STORED - FENCE_SUFFIX.len();
+/// DynamoDB's limit for a partition key, in bytes.
+const MAX_STORED_PARTITION: usize = 2_048;
+/// The limit for the partition key of a lock, which leaves room for the suffix of the lock's fence record.
+const MAX_PARTITION: usize = MAX_STORED_PARTITION - FENCE_SUFFIX.len();
+/// DynamoDB's limit for the value of a sort key, in bytes.
 const MAX_SORT: usize = 1_024;
-/// The partition keys of fence records end with this. No other key may.
+/// The suffix of the partition keys of fence records. Keys of locks must not end with it.
 const FENCE_SUFFIX: &str = "#fence";
 
 /// Names one lock: the partition key of its record and, in a table that has a sort key, the value of the sort key.
@@ -27,7 +28,7 @@ const FENCE_SUFFIX: &str = "#fence";
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    // Shared, because a held lock has seven copies of its key.
+    // The texts are reference-counted to save memory, because a held lock has seven copies of its key.
     pub(in crate::store) partition: Arc<str>,
     pub(in crate::store) sort: Option<Arc<str>>,
 }
@@ -55,12 +56,13 @@ impl Key {
         self.sort.as_deref()
     }
 
-    /// Checks that this name leaves room for the key of a record beside its own.
+    /// Checks that `side_key`, which is this key with a suffix, stays within DynamoDB's limit. The error tells the user
+    /// how long this key may be.
     #[cfg(feature = "schedule")]
-    pub(crate) fn check_room_for(&self, side: &Self) -> Result<(), Error> {
-        let suffix = side.partition.strip_prefix(self.partition()).unwrap_or_default();
+    pub(crate) fn check_room_for(&self, side_key: &Self) -> Result<(), Error> {
+        let suffix = side_key.partition.strip_prefix(self.partition()).unwrap_or_default();
         let what = format!("name of an election with the record NAME{suffix}");
-        check(&what, &self.partition, MAX_STORED.saturating_sub(suffix.len()))
+        check(&what, &self.partition, MAX_STORED_PARTITION.saturating_sub(suffix.len()))
     }
 
     /// The key of this lock's fence record.
@@ -68,7 +70,7 @@ impl Key {
         self.with_suffix(FENCE_SUFFIX)
     }
 
-    /// The key of a record beside this one.
+    /// The key of a side record: this key, with `suffix` appended to its partition key.
     pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
         Self { partition: format!("{}{suffix}", self.partition).into(), sort: self.sort.clone() }
     }
@@ -82,7 +84,7 @@ impl Error {
         self.record().cloned().map(|(partition, sort)| Key { partition, sort })
     }
 
-    /// The item under `key` is no lock record.
+    /// The error for an item under `key` that is not a valid lock record. `what` describes the defect.
     pub(crate) fn no_lock_record(key: &Key, what: impl fmt::Display) -> Self {
         let message = format!(
             "the record under {key} is not a lock record ({what}): it is left alone; repair it, or choose another key"
@@ -109,6 +111,7 @@ pub(super) fn check_sort_value(value: &str) -> Result<(), Error> {
     check("sort key", value, MAX_SORT)
 }
 
+/// Checks one part of a key, which may have `max` bytes. `what` names that part in the error message.
 fn check(what: &str, value: &str, max: usize) -> Result<(), Error> {
     if value.is_empty() {
         return Err(invalid(format!("the {what} is empty: name the lock or election")));
@@ -160,17 +163,23 @@ impl<P: Into<String>, S: Into<String>> From<(P, S)> for Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Listings also show the keys of other clients, which may contain any character.
-        let write_line = |f: &mut fmt::Formatter<'_>, text: &str| {
-            text.split(breaks_a_line).enumerate().try_for_each(|(index, part)| {
-                f.write_str(if index > 0 { "\u{fffd}" } else { "" })?;
-                f.write_str(part)
-            })
-        };
-        write_line(f, &self.partition)?;
-        self.sort.iter().try_for_each(|sort| {
+        write_as_one_line(f, &self.partition)?;
+        if let Some(sort) = &self.sort {
             f.write_str("/")?;
-            write_line(f, sort)
-        })
+            write_as_one_line(f, sort)?;
+        }
+        Ok(())
     }
+}
+
+/// Writes `text` with a replacement character for each character that would break the line. This crate rejects such
+/// keys, but listings also show the keys of other clients.
+fn write_as_one_line(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
+    for (index, part) in text.split(breaks_a_line).enumerate() {
+        if index > 0 {
+            f.write_str("\u{fffd}")?;
+        }
+        f.write_str(part)?;
+    }
+    Ok(())
 }

@@ -22,27 +22,32 @@ impl LeaseFormat {
     }
 }
 
+// The units of a duration, in nanoseconds.
 const NANO: u128 = 1;
 const MICRO: u128 = 1_000;
 const MILLI: u128 = 1_000_000;
 const SECOND: u128 = 1_000_000_000;
 const MINUTE: u128 = 60 * SECOND;
 const HOUR: u128 = 60 * MINUTE;
-/// Go's durations are signed 64-bit nanoseconds.
-const MAX: u128 = i64::MAX as u128;
+
+/// The longest duration in Go's format, because Go counts nanoseconds in a signed 64-bit integer.
+const MAX_NANOS: u128 = i64::MAX as u128;
 
 /// Reads a duration in either format. `None` for any text that neither client writes or accepts.
 pub(crate) fn parse(text: &str) -> Option<(Duration, LeaseFormat)> {
-    // Only digits: Java's format. Go's accepts no number without a unit except "0", which means the same in both.
+    // A text of only digits is in Java's format. Go accepts no number without a unit except "0", which means the same
+    // in both formats.
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let millis: u64 = text.parse().ok()?;
         return Some((Duration::from_millis(millis), LeaseFormat::Milliseconds));
     }
-    parse_go(text).map(|duration| (duration, LeaseFormat::GoDuration))
+
+    let duration = parse_go(text)?;
+    Some((duration, LeaseFormat::GoDuration))
 }
 
-/// The grammar of Go's `time.ParseDuration`, as the documentation of the package `time` describes it, without negative
-/// values.
+/// Parses a sequence of numbers with units, such as `1m30.5s`. Accepts what Go documents for `time.ParseDuration`,
+/// except for negative values.
 fn parse_go(text: &str) -> Option<Duration> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest.is_empty() {
@@ -51,27 +56,39 @@ fn parse_go(text: &str) -> Option<Duration> {
     if rest == "0" {
         return Some(Duration::ZERO);
     }
-    let mut total = 0_u128;
+
+    let mut total_nanos = 0_u128;
     while !rest.is_empty() {
-        let (whole, after) = digits(rest);
-        let (fraction, after) = after.strip_prefix('.').map_or(("", after), digits);
+        let (whole, after_whole) = split_digits(rest);
+        let (fraction, after_number) = match after_whole.strip_prefix('.') {
+            Some(after_point) => split_digits(after_point),
+            None => ("", after_whole),
+        };
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
-        let (unit, after) = unit(after)?;
-        total = total.checked_add(scaled(whole, fraction, unit)?).filter(|total| *total <= MAX)?;
-        rest = after;
+        let (unit, after_unit) = split_unit(after_number)?;
+
+        let nanos = to_nanos(whole, fraction, unit)?;
+        total_nanos = total_nanos.checked_add(nanos)?;
+        if total_nanos > MAX_NANOS {
+            return None;
+        }
+        rest = after_unit;
     }
-    u64::try_from(total).ok().map(Duration::from_nanos)
+
+    u64::try_from(total_nanos).ok().map(Duration::from_nanos)
 }
 
-fn digits(text: &str) -> (&str, &str) {
+/// Splits a text into its leading digits and the rest.
+fn split_digits(text: &str) -> (&str, &str) {
     let end = text.bytes().position(|byte| !byte.is_ascii_digit()).unwrap_or(text.len());
     text.split_at(end)
 }
 
-fn unit(text: &str) -> Option<(u128, &str)> {
-    // Longer names come first, so that "ms" is not read as "m". There are two characters for the micro sign.
+/// Splits a text into its leading unit, in nanoseconds, and the rest.
+fn split_unit(text: &str) -> Option<(u128, &str)> {
+    // Longer names come first, so that "ms" is not read as "m". Unicode has two characters for the micro sign.
     const UNITS: [(&str, u128); 8] = [
         ("ns", NANO),
         ("us", MICRO),
@@ -82,24 +99,29 @@ fn unit(text: &str) -> Option<(u128, &str)> {
         ("m", MINUTE),
         ("h", HOUR),
     ];
+
     UNITS.iter().find_map(|(name, nanos)| text.strip_prefix(name).map(|rest| (*nanos, rest)))
 }
 
-fn scaled(whole: &str, fraction: &str, unit: u128) -> Option<u128> {
+/// Converts the decimal number `whole.fraction` of the given `unit` to nanoseconds. `None` on overflow.
+fn to_nanos(whole: &str, fraction: &str, unit: u128) -> Option<u128> {
     let whole: u128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    // Further digits are less than a nanosecond, whatever the unit.
+
+    // Digits after the 18th are worth less than a nanosecond, whatever the unit.
     let fraction = &fraction[..fraction.len().min(18)];
-    let digits: u128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
-    let power = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
-    whole.checked_mul(unit)?.checked_add(digits * unit / power)
+    let numerator: u128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
+    let denominator = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
+
+    whole.checked_mul(unit)?.checked_add(numerator * unit / denominator)
 }
 
 /// Formats a duration exactly as Go's `Duration.String` does.
 fn format_go(duration: Duration) -> String {
-    let nanos = duration.as_nanos().min(MAX);
+    let nanos = duration.as_nanos().min(MAX_NANOS);
     if nanos == 0 {
         return "0s".into();
     }
+
     if nanos < SECOND {
         let (unit, name) = match nanos {
             ..MICRO => (NANO, "ns"),
@@ -108,7 +130,9 @@ fn format_go(duration: Duration) -> String {
         };
         return format!("{}{name}", decimal(nanos, unit));
     }
-    let (hours, minutes) = (nanos / HOUR, nanos % HOUR / MINUTE);
+
+    let hours = nanos / HOUR;
+    let minutes = nanos % HOUR / MINUTE;
     let seconds = decimal(nanos % MINUTE, SECOND);
     if hours > 0 {
         format!("{hours}h{minutes}m{seconds}s")
@@ -119,12 +143,14 @@ fn format_go(duration: Duration) -> String {
     }
 }
 
-/// The number of `unit`s in `nanos`, without trailing zeros.
+/// Formats `nanos / unit` as a decimal number without trailing zeros.
 fn decimal(nanos: u128, unit: u128) -> String {
-    let (whole, rest) = (nanos / unit, nanos % unit);
+    let whole = nanos / unit;
+    let rest = nanos % unit;
     if rest == 0 {
         return whole.to_string();
     }
+
     let width = unit.ilog10() as usize;
     let fraction = format!("{rest:0width$}");
     format!("{whole}.{}", fraction.trim_end_matches('0'))

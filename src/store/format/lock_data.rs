@@ -1,8 +1,8 @@
 //! Keeps the data of a lock while an election uses the same record.
 //!
-//! A leader replaces `data` with its address, or removes it. So its claim sets the data of a lock aside in another
-//! attribute, and the next claim of a lock puts it back. Both require the version that was read, so nothing is lost in
-//! between, and a second copy of either changes nothing.
+//! A leader replaces `data` with its address, or removes it. So the leader's claim moves the data of a lock to the
+//! attribute `dataOfLock`, and the next claim of a lock moves it back. Both claims require the version at which the
+//! data was read, so no update of the data is lost, and a duplicate of either claim changes nothing.
 
 use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
@@ -20,39 +20,47 @@ pub(crate) enum Use {
 }
 
 impl Use {
-    /// Only leaders have a candidate name.
+    /// The use of a holder with or without a candidate name. Only leaders of elections have such a name.
     pub(crate) fn of(has_candidate_name: bool) -> Self {
         if has_candidate_name { Self::Election } else { Self::Lock }
     }
 }
 
 impl LockRecord {
-    /// The data that the next claim must move, if that claim is for this use.
+    /// Returns the lock's data if a claim may have to move it, together with the use of the claims that must do so. A
+    /// claim for an election saves the data in `dataOfLock`, and a claim for a lock restores it.
     pub(crate) fn data_to_move(&self) -> Option<(Use, &[u8])> {
-        let aside = self.attributes().get(LOCK_DATA).and_then(|data| data.as_b().ok());
-        match (Use::of(self.candidate_name().is_some()), self.data()) {
-            // The record of a third-party client does not show which use its data has.
-            (Use::Lock, Some(data)) => (self.writer() == Writer::Ours).then_some((Use::Election, data)),
-            // A lock without data still has some aside if its holder was an older version.
-            (Use::Election, _) | (Use::Lock, None) => aside.map(|data| (Use::Lock, data.as_ref())),
+        let last_use = Use::of(self.candidate_name().is_some());
+        let saved_data = self.attributes().get(LOCK_DATA).and_then(|data| data.as_b().ok());
+
+        match (last_use, self.data()) {
+            (Use::Lock, Some(data)) if self.writer() == Writer::Ours => Some((Use::Election, data)),
+            // The record of a third-party client does not show whether its data is a lock's or a leader's address.
+            (Use::Lock, Some(_)) => None,
+            // After a lock, saved data can remain if the lock's holder was an older release, which does not restore it.
+            (Use::Election, _) | (Use::Lock, None) => saved_data.map(|data| (Use::Lock, data.as_ref())),
         }
     }
 }
 
 impl RecordFields {
-    /// Adds the move to a claim.
+    /// Makes a claim move a lock's `data`: to `dataOfLock` if the claim is for an election, and back if it is for a
+    /// lock.
     pub(crate) fn move_data(&mut self, data: Vec<u8>) {
         if self.candidate.is_some() {
             self.attributes.push((LOCK_DATA.to_owned(), AttributeValue::B(Blob::new(data))));
             return;
         }
-        // A caller that sets or clears the data replaces it, as without an election in between.
+
+        // If the caller sets or clears the data, the saved data is discarded, as if no election had used the record.
         if matches!(self.data, DataChange::Keep | DataChange::SetIfAbsent(_)) {
             self.data = DataChange::Set(data);
         }
-        // No attribute may be named twice.
-        let mut named = self.removed.iter().chain(self.attributes.iter().map(|(name, _)| name));
-        if !named.any(|name| name == LOCK_DATA) {
+
+        // DynamoDB refuses an update that changes one attribute twice.
+        let is_removed = self.removed.iter().any(|name| name == LOCK_DATA);
+        let is_set = self.attributes.iter().any(|(name, _)| name == LOCK_DATA);
+        if !is_removed && !is_set {
             self.removed.push(LOCK_DATA.to_owned());
         }
     }

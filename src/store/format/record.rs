@@ -30,22 +30,25 @@ pub struct LockRecord {
     version: Version,
     lease: Duration,
     lease_format: LeaseFormat,
-    released: bool,
+    is_released: bool,
     data: Option<Vec<u8>>,
     writer: Writer,
-    token: Option<u64>,
+    /// The stored fencing token, whichever client wrote it. After a third-party client's write it is only a lower bound
+    /// for the next fencing token.
+    stored_fencing_token: Option<u64>,
     plan: Plan,
     candidate_name: Option<String>,
     acquired_at: Option<String>,
     instructions: Option<Arc<Instructions>>,
     end_reason: Option<EndReason>,
     ended_at: Option<String>,
-    /// The last claim was taken back: its owner never had the lock.
+    /// Whether the last claim was taken back, so that its owner never had the lock.
     pub(in crate::store) is_withdrawn: bool,
-    /// It was released after the death of its holder.
+    /// Whether another process released the lock after the death of its holder.
     pub(in crate::store) is_crashed: bool,
-    /// It only looks like a lock: it has the state of a schedule, or the history of an election.
+    /// Whether the record holds the state of a schedule or a job, and only looks like a lock.
     is_of_schedule: bool,
+    /// Whether the record holds the history of an election, and only looks like a lock.
     is_history: bool,
     attributes: BTreeMap<String, AttributeValue>,
     /// How long this client has known this version.
@@ -82,12 +85,12 @@ impl LockRecord {
 
     /// Whether the lock was released.
     pub fn is_released(&self) -> bool {
-        self.released
+        self.is_released
     }
 
     /// The fencing token of the term. `None` if a third-party client wrote the record last.
     pub fn fencing_token(&self) -> Option<u64> {
-        self.token.filter(|_| self.writer == Writer::Ours)
+        if self.writer == Writer::Ours { self.stored_fencing_token } else { None }
     }
 
     /// The time since this client first saw this version of the record. It is zero on the first read of a version. In
@@ -104,7 +107,7 @@ impl LockRecord {
     /// Unless it was released, a record is never expired when this client sees it for the first time, whichever client
     /// wrote it. Its holder may have renewed it a moment ago.
     pub fn is_expired(&self) -> bool {
-        self.released || self.unchanged_for >= self.expires_after
+        self.is_released || self.unchanged_for >= self.expires_after
     }
 
     /// When the holder last wrote the record. `None` if the holder is a third-party client, or uses an older version of
@@ -116,14 +119,17 @@ impl LockRecord {
     /// The result is only a hint, because the writer's clock or yours may be wrong. A holder that has not written for
     /// longer than its [lease](Self::lease) is probably dead, but only [`is_expired`](Self::is_expired) is certain.
     pub fn written_at(&self) -> Option<SystemTime> {
-        SystemTime::UNIX_EPOCH.checked_add(written_at(&self.observed())?)
+        let since_epoch = written_at(&self.observed())?;
+        SystemTime::UNIX_EPOCH.checked_add(since_epoch)
     }
 
-    /// When the holder sent its last heartbeat, as the time since 1970. Unlike [`written_at`](Self::written_at), this also
-    /// reads the version of a release on behalf of a dead holder, which begins with the version of that heartbeat.
+    /// When the holder sent its last heartbeat, as the time since 1970.
+    ///
+    /// Unlike [`written_at`](Self::written_at), this also works after a release on behalf of a dead holder. The version
+    /// of such a release is the version of the last heartbeat, followed by `-released`.
     pub(crate) fn last_heartbeat_time(&self) -> Option<Duration> {
-        let heartbeat = self.version().strip_suffix("-released").unwrap_or(self.version());
-        written_at(&ObservedRecord { version: Version::new(heartbeat), ..self.observed() })
+        let heartbeat_version = self.version().strip_suffix("-released").unwrap_or(self.version());
+        written_at(&ObservedRecord { version: Version::new(heartbeat_version), ..self.observed() })
     }
 
     /// The additional attributes: all that belong neither to the key nor to the lock itself.
@@ -179,11 +185,11 @@ impl LockRecord {
         self.ended_at.as_deref()
     }
 
-    /// Whether another process has released a candidate's term, as `unlock` does. Such a release leaves neither a time
-    /// nor a reason, and stops no work.
+    /// Whether an operator has released a leader's lease by force, as the command `unlock` does. Such a release records
+    /// neither an end time nor a reason, and does not prove that the leader's work has stopped.
     pub(crate) fn is_force_released(&self) -> bool {
         let has_end = self.ended_at.is_some() || self.is_crashed || self.is_withdrawn;
-        self.released && !has_end && self.fencing_token().is_some() && self.candidate_name().is_some()
+        self.is_released && !has_end && self.fencing_token().is_some() && self.candidate_name().is_some()
     }
 
     /// The text format of the lease in this record.
@@ -200,12 +206,17 @@ impl LockRecord {
     /// Whether this is the map of a group of shards, or a checkpoint. It looks like a released lock, but can't be
     /// acquired.
     pub fn is_of_shards(&self) -> bool {
-        let (key, has) = (self.key.partition(), |name| self.attributes.contains_key(name));
-        self.writer != Writer::Ours
-            && ((key.ends_with("#shards") && has(SHARD_MAP)) || (key.contains("#shard#") && has(CHECKPOINT)))
+        let key = self.key.partition();
+        let is_map = key.ends_with("#shards") && self.attributes.contains_key(SHARD_MAP);
+        let is_checkpoint = key.contains("#shard#") && self.attributes.contains_key(CHECKPOINT);
+
+        // A user's lock may have such a key and such an attribute too. But maps and checkpoints are written without our
+        // stamp.
+        self.writer != Writer::Ours && (is_map || is_checkpoint)
     }
 
-    /// Whether an election or a group of another name keeps its state here.
+    /// Whether this record only looks like a lock, and really holds the state of a schedule, a history or a group of
+    /// shards.
     pub(crate) fn is_side_record(&self) -> bool {
         self.is_of_schedule || self.is_history || self.is_of_shards()
     }
@@ -214,25 +225,30 @@ impl LockRecord {
         self.writer
     }
 
-    /// Whether the fencing token is the largest one there is, so that no term can follow.
+    /// Whether the fencing token has reached its maximum, so that no further term can get a larger fencing token.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.token.is_some_and(|token| token >= MAX_FENCING_TOKEN)
+        self.stored_fencing_token.is_some_and(|fencing_token| fencing_token >= MAX_FENCING_TOKEN)
     }
 
-    /// The error for a record of a newer format, whose attributes may have another meaning (R14: it is not taken over).
+    /// Returns an error if the record has a newer format. Such a record is never taken over, because its attributes may
+    /// have another meaning (R14).
     pub(crate) fn obstacle(&self) -> Option<Error> {
-        let message = || {
-            format!(
-                "the record under {} was written by a newer version of this crate: upgrade this process, or free it by Repair::newer_format",
-                self.key
-            )
-        };
-        (self.writer == Writer::Newer).then(|| Error::new(ErrorKind::NewerFormat, message()))
+        if self.writer != Writer::Newer {
+            return None;
+        }
+
+        let message = format!(
+            "the record under {} was written by a newer version of this crate: upgrade this process, or free it by Repair::newer_format",
+            self.key
+        );
+        Some(Error::new(ErrorKind::NewerFormat, message))
     }
 
-    /// Adds what this client knows: how long the version has been unchanged, and after what time it expires.
+    /// Stores what only this client's earlier reads can tell: how long the version has been unchanged, and how long it
+    /// must stay unchanged before the record counts as expired.
     pub(crate) fn set_known(&mut self, unchanged_for: Duration, expires_after: Duration) {
-        (self.unchanged_for, self.expires_after) = (unchanged_for, expires_after);
+        self.unchanged_for = unchanged_for;
+        self.expires_after = expires_after;
     }
 
     /// The part of the record that the protocol needs.
@@ -240,9 +256,9 @@ impl LockRecord {
         ObservedRecord {
             version: self.version.clone(),
             lease: self.lease,
-            released: self.released,
+            released: self.is_released,
             writer: self.writer,
-            fencing_token: self.token,
+            fencing_token: self.stored_fencing_token,
             plan: self.plan,
             instructions: self.instructions.clone(),
         }
@@ -257,14 +273,14 @@ impl fmt::Debug for LockRecord {
             .field("owner", &Truncated(&self.owner))
             .field("version", &Truncated(self.version()))
             .field("lease", &self.lease)
-            .field("released", &self.released)
+            .field("released", &self.is_released)
             .field("data_bytes", &self.data.as_ref().map(Vec::len))
             .field("fencing_token", &self.fencing_token())
             .finish_non_exhaustive()
     }
 }
 
-/// The item under a key.
+/// The result of decoding the item under a key.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum StoredItem {
     Absent,
@@ -282,7 +298,7 @@ impl StoredItem {
         }
     }
 
-    /// The error for an item that no candidate may take over (R14: only records of a known format are taken over).
+    /// Returns an error if no candidate may take this item over, because it is malformed or has a newer format (R14).
     pub(crate) fn obstacle(&self, key: &Key) -> Option<Error> {
         match self {
             Self::Malformed(what) => Some(Error::no_lock_record(key, what)),
@@ -301,7 +317,7 @@ impl StoredItem {
     }
 }
 
-/// What is wrong with a record.
+/// Why an item is not a valid lock record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Malformed {
     attribute: &'static str,
@@ -324,7 +340,7 @@ pub(in crate::store) fn string<'a>(item: &'a Item, attribute: &'static str) -> R
     }
 }
 
-/// The key of an item, unless its key attributes are not text.
+/// The key of an item. `None` if a key attribute is missing or is not a string.
 pub(in crate::store) fn key_of(item: &Item, schema: &Schema) -> Option<Key> {
     let text = |name: &String| item.get(name)?.as_s().ok().cloned();
     let key = Key::new(text(&schema.partition_key)?);
@@ -336,72 +352,81 @@ pub(in crate::store) fn key_of(item: &Item, schema: &Schema) -> Option<Key> {
 
 /// Decodes the lock record under `key`.
 fn decode(item: &Item, key: &Key, schema: &Schema) -> Result<LockRecord, Malformed> {
-    use attribute as a;
-    let version = Version::new(string(item, a::VERSION)?);
-    let owner = string(item, a::OWNER)?.to_owned();
-    let (lease, lease_format) = lease(item)?;
-    let data = match item.get(a::DATA) {
+    let version = Version::new(string(item, attribute::VERSION)?);
+    let owner = string(item, attribute::OWNER)?.to_owned();
+    let (stored_lease, lease_format) = lease(item)?;
+    // Raising a lease to the minimum is safe, because a longer wait can only delay a takeover.
+    let lease = stored_lease.max(MIN_LEASE);
+    let data = match item.get(attribute::DATA) {
         None => None,
         Some(AttributeValue::B(data)) => Some(data.as_ref().to_vec()),
-        Some(_) => return Err(Malformed { attribute: a::DATA, problem: "is not binary" }),
+        Some(_) => return Err(Malformed { attribute: attribute::DATA, problem: "is not binary" }),
     };
+    // The lock is released if the attribute is present, whatever its value or type.
+    let is_released = item.contains_key(attribute::RELEASED);
+
+    // A third-party client may leave outdated values in the attributes that only this crate uses. So these attributes
+    // are trusted, and can make the record malformed, only if the record has our stamp.
     let writer = writer(item, &version);
-    // A third-party client may have left old values in our attributes. Only our own stamp makes them trustworthy.
-    let ours = writer == Writer::Ours;
-    let token = if ours { token(item)? } else { token(item).unwrap_or(None) };
-    let written = |name| if ours { string(item, name).ok().map(str::to_owned) } else { None };
-    let attributes = item.iter().filter(|(name, _)| schema.is_additional(name));
-    // Only the presence of the attribute counts: whatever its value or type, the lock was released.
-    let released = item.contains_key(a::RELEASED);
-    let ended = |name| if ours && released { string(item, name).ok() } else { None };
-    // A shorter lease makes no sense, and waiting longer can only delay a takeover.
-    let lease = lease.max(MIN_LEASE);
+    let is_ours = writer == Writer::Ours;
+    let stored_fencing_token = if is_ours { fencing_token(item)? } else { fencing_token(item).unwrap_or(None) };
+    let plan = if is_ours { plan(item)? } else { Plan::default() };
+    let trusted_text = |name| if is_ours { string(item, name).ok() } else { None };
+
+    let end_reason_text = if is_released { trusted_text(attribute::END_REASON) } else { None };
+    let ended_at = if is_released { trusted_text(attribute::ENDED_AT) } else { None };
+
+    let additional = item.iter().filter(|(name, _)| schema.is_additional(name));
+    let attributes = additional.map(|(name, value)| (name.clone(), value.clone())).collect();
+
     Ok(LockRecord {
         key: key.clone(),
         owner,
         version,
         lease,
         lease_format,
-        released,
+        is_released,
         data,
         writer,
-        token,
-        plan: if ours { plan(item)? } else { Plan::default() },
-        candidate_name: written(a::CANDIDATE),
-        acquired_at: written(a::ACQUIRED_AT),
+        stored_fencing_token,
+        plan,
+        candidate_name: trusted_text(attribute::CANDIDATE).map(str::to_owned),
+        acquired_at: trusted_text(attribute::ACQUIRED_AT).map(str::to_owned),
         instructions: instructions(item),
-        end_reason: ended(a::END_REASON).and_then(end_reason),
-        ended_at: ended(a::ENDED_AT).map(str::to_owned),
-        is_withdrawn: ended(a::END_REASON) == Some(WITHDRAWN),
-        is_crashed: ended(a::END_REASON) == Some(CRASHED),
-        is_of_schedule: item.contains_key(a::SCHEDULE),
-        is_history: item.contains_key(a::TERMS),
-        attributes: attributes.map(|(name, value)| (name.clone(), value.clone())).collect(),
+        end_reason: end_reason_text.and_then(end_reason),
+        ended_at: ended_at.map(str::to_owned),
+        is_withdrawn: end_reason_text == Some(WITHDRAWN),
+        is_crashed: end_reason_text == Some(CRASHED),
+        is_of_schedule: item.contains_key(attribute::SCHEDULE),
+        is_history: item.contains_key(attribute::TERMS),
+        attributes,
         unchanged_for: Duration::ZERO,
         expires_after: lease,
     })
 }
 
-/// The lease as it is written in the record, which may be shorter than [`MIN_LEASE`].
+/// Reads the lease as it is written in the record, where it may be shorter than [`MIN_LEASE`].
 pub(in crate::store) fn lease(item: &Item) -> Result<(Duration, LeaseFormat), Malformed> {
     let attribute = attribute::LEASE;
-    let parsed = parse(string(item, attribute)?).ok_or(Malformed { attribute, problem: "is no duration" })?;
-    if parsed.0 > MAX_LEASE {
+    let text = string(item, attribute)?;
+    let (lease, format) = parse(text).ok_or(Malformed { attribute, problem: "is no duration" })?;
+
+    if lease > MAX_LEASE {
         return Err(Malformed { attribute, problem: "is longer than any lease" });
     }
-    Ok(parsed)
+    Ok((lease, format))
 }
 
-/// The fencing token, whichever client wrote it.
-pub(in crate::store) fn token(item: &Item) -> Result<Option<u64>, Malformed> {
-    let token = number(item, attribute::TOKEN)?;
-    if token.is_some_and(|token| token > MAX_FENCING_TOKEN) {
+/// Reads the fencing token, whichever client wrote it.
+pub(in crate::store) fn fencing_token(item: &Item) -> Result<Option<u64>, Malformed> {
+    let stored = number(item, attribute::TOKEN)?;
+    if stored.is_some_and(|stored| stored > MAX_FENCING_TOKEN) {
         return Err(Malformed { attribute: attribute::TOKEN, problem: "is larger than any token can be" });
     }
-    Ok(token)
+    Ok(stored)
 }
 
-/// The plan of the holder, whichever client wrote it.
+/// Reads what the holder has announced about its next writes. The caller must check that the record has our stamp.
 fn plan(item: &Item) -> Result<Plan, Malformed> {
     Ok(Plan {
         heartbeat: millis(item, attribute::HEARTBEAT)?,

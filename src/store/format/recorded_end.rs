@@ -2,17 +2,18 @@
 
 use crate::protocol::EndReason;
 
-/// The reason in a record whose claim was taken back.
+/// The `endReason` of a record whose claim was taken back.
 pub(super) const WITHDRAWN: &str = "withdrawn";
 
-/// The reason in a record that was released after the death of its holder.
+/// The `endReason` of a record that was released after the death of its holder.
 pub(super) const CRASHED: &str = "crashed";
 
-/// The end of a lease, by the clock of its holder.
+/// Why and when a lease ended.
 #[derive(Debug, Clone)]
 pub(crate) struct RecordedEnd {
-    /// `None`: the claim was taken back, and its caller never had the lock.
+    /// `None` if the claim was taken back, so that its caller never had the lock.
     pub(crate) reason: Option<EndReason>,
+    /// The time of the end, by the holder's wall clock.
     pub(crate) at: String,
 }
 
@@ -22,7 +23,7 @@ impl RecordedEnd {
     }
 }
 
-/// The reason with this name. `None` also for the reason of a newer version.
+/// Parses an `endReason`. `None` if the text names no [`EndReason`], for example because a newer release wrote it.
 pub(in crate::store) fn end_reason(text: &str) -> Option<EndReason> {
     EndReason::ALL.iter().copied().find(|reason| reason.as_str() == text)
 }

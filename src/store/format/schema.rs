@@ -24,15 +24,12 @@ impl Schema {
         sort_key: Option<String>,
         sort_value: Option<String>,
     ) -> Result<Self, Error> {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
-        let is_name = (3..=255).contains(&table.len()) && table.bytes().all(plain);
-        let in_arn = |byte: u8| plain(byte) || matches!(byte, b':' | b'/');
-        let is_arn = table.starts_with("arn:") && table.len() <= 1_024 && table.bytes().all(in_arn);
-        if !(is_name || is_arn) {
+        if !is_table_name_or_arn(&table) {
             return Err(invalid(format!(
                 "{table:?} is not a valid table name: use 3 to 255 letters, digits, '_', '.' or '-', or the table's ARN"
             )));
         }
+
         for name in std::iter::once(&partition_key).chain(&sort_key) {
             if name.is_empty() || name.len() > MAX_NAME {
                 return Err(invalid(format!("{name:?} is not a valid key attribute name: use 1 to {MAX_NAME} bytes")));
@@ -46,6 +43,7 @@ impl Schema {
                 "partition and sort key are both called {partition_key:?}: give them different names"
             )));
         }
+
         match (&sort_key, &sort_value) {
             (None, Some(_)) => {
                 return Err(invalid("sort_key_value is set, but the client has no sort_key_name: set both".into()));
@@ -53,6 +51,7 @@ impl Schema {
             (Some(_), Some(value)) => check_sort_value(value)?,
             (_, None) => {}
         }
+
         Ok(Self { table, partition_key, sort_key, sort_value })
     }
 
@@ -60,6 +59,7 @@ impl Schema {
     pub(crate) fn key(&self, key: Key) -> Result<Key, Error> {
         let Key { partition, sort } = key;
         check_partition(&partition)?;
+
         let sort = sort.or_else(|| self.sort_value.as_deref().map(Into::into));
         match (&self.sort_key, &sort) {
             (Some(name), None) => {
@@ -71,14 +71,16 @@ impl Schema {
             (Some(_), Some(value)) => check_sort_value(value)?,
             (None, None) => {}
         }
+
         Ok(Key { partition, sort })
     }
 
-    /// Checks the name of an additional attribute. The key and the lock record have names of their own.
+    /// Checks the name of an additional attribute, which must differ from the key attributes and the reserved names.
     pub(crate) fn check_attribute(&self, name: &str) -> Result<(), Error> {
         if name.is_empty() || name.len() > MAX_NAME {
             return Err(invalid(format!("{name:?} is not a valid attribute name: use 1 to {MAX_NAME} bytes")));
         }
+
         let is_key = name == self.partition_key || self.sort_key.as_deref() == Some(name);
         if is_key || attribute::ALL.contains(&name) {
             return Err(invalid(format!(
@@ -92,6 +94,15 @@ impl Schema {
     pub(super) fn is_additional(&self, name: &str) -> bool {
         self.check_attribute(name).is_ok()
     }
+}
+
+fn is_table_name_or_arn(table: &str) -> bool {
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
+    let is_arn_byte = |byte: u8| is_name_byte(byte) || matches!(byte, b':' | b'/');
+
+    let is_name = (3..=255).contains(&table.len()) && table.bytes().all(is_name_byte);
+    let is_arn = table.starts_with("arn:") && table.len() <= 1_024 && table.bytes().all(is_arn_byte);
+    is_name || is_arn
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! `stampedVersion`: which client wrote the record last.
+//! The *stamp*, which shows whether this crate or a third-party client wrote a record last.
+//!
+//! With each version, this crate also writes a copy of that version to the attribute `stampedVersion`. A third-party
+//! client changes only the version, so after its write the stamp no longer matches.
 
 use super::attribute::{self, Item};
 use crate::protocol::{Version, Writer};
@@ -11,18 +14,15 @@ pub(in crate::store) fn stamp(version: &Version) -> String {
     format!("{FORMAT}:{}", version.as_str())
 }
 
-/// The last writer of a record. A stamp that repeats the record's version was written by this crate; otherwise a
-/// third-party client has written since, or always has.
+/// Which kind of client wrote `item` last. `version` is the item's current version.
 pub(in crate::store) fn writer(item: &Item, version: &Version) -> Writer {
     let stamp = item.get(attribute::STAMP).and_then(|stamp| stamp.as_s().ok());
-    match stamp.and_then(|stamp| stamp.split_once(':')) {
-        Some((format, copy)) if copy == version.as_str() => {
-            if format == FORMAT {
-                Writer::Ours
-            } else {
-                Writer::Newer
-            }
-        }
-        Some(_) | None => Writer::ThirdParty,
+    let Some((format, stamped_version)) = stamp.and_then(|stamp| stamp.split_once(':')) else {
+        return Writer::ThirdParty;
+    };
+
+    if stamped_version != version.as_str() {
+        return Writer::ThirdParty;
     }
+    if format == FORMAT { Writer::Ours } else { Writer::Newer }
 }

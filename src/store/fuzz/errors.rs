@@ -1,7 +1,7 @@
 //! Fuzz target for the errors that result from responses of any server, read by the real SDK.
 //!
-//! A case is a text with the operation, the HTTP status or the failure of the connection, headers, an empty line and
-//! the body.
+//! A case is a text. Its first line names the operation, and its second line is the HTTP status or the kind of
+//! connection failure. The headers follow, then an empty line and the body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::timing::Timing;
 
 #[test]
 fn errors() {
-    const TOKENS: [&str; 36] = [
+    const FRAGMENTS: [&str; 36] = [
         "",
         "\n",
         " ",
@@ -70,10 +70,10 @@ fn errors() {
         "\\n",
         "\u{1f512}",
     ];
-    fuzz("tests/data/corpus/errors", &TOKENS, answered);
+    fuzz("tests/data/corpus/errors", &FRAGMENTS, check_case);
 }
 
-/// What happens to a request.
+/// The HTTP response to a request, or the failure of its connection.
 #[derive(Debug, Clone)]
 enum FuzzedResponse {
     Response { status: StatusCode, headers: Vec<(String, String)>, body: String },
@@ -86,7 +86,7 @@ impl FuzzedResponse {
     }
 }
 
-/// An HTTP client that gives the same answer to every request.
+/// An HTTP client that gives the same response to every request.
 #[derive(Debug, Clone)]
 struct Canned(FuzzedResponse);
 
@@ -122,7 +122,8 @@ fn parse(text: &str) -> Option<(&str, FuzzedResponse)> {
     let (status, rest) = rest.split_once('\n').unwrap_or((rest, ""));
     let (head, body) = rest.split_once("\n\n").unwrap_or(rest.strip_prefix('\n').map_or((rest, ""), |body| ("", body)));
     let header = |line: &str| line.split_once(": ").map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
-    let answer = match status.parse::<u16>() {
+
+    let response = match status.parse::<u16>() {
         Ok(status) => FuzzedResponse::Response {
             status: StatusCode::try_from(status).ok()?,
             headers: head.lines().filter_map(header).collect(),
@@ -130,10 +131,10 @@ fn parse(text: &str) -> Option<(&str, FuzzedResponse)> {
         },
         Err(_) => FuzzedResponse::NoConnection(status.to_owned()),
     };
-    Some((operation, answer))
+    Some((operation, response))
 }
 
-fn store(answer: FuzzedResponse) -> Store {
+fn store(response: FuzzedResponse) -> Store {
     let config = aws_sdk_dynamodb::Config::builder()
         .behavior_version(BehaviorVersion::latest())
         .region(Region::from_static("local"))
@@ -142,8 +143,9 @@ fn store(answer: FuzzedResponse) -> Store {
         .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
         .retry_config(RetryConfig::disabled())
         .timeout_config(TimeoutConfig::disabled())
-        .http_client(Canned(answer))
+        .http_client(Canned(response))
         .build();
+
     let schema = Schema::new("locks".into(), "key".into(), None, None).unwrap();
     let client = aws_sdk_dynamodb::Client::from_conf(config);
     let timeouts = RequestTimeouts::of(&Timing::default());
@@ -158,13 +160,14 @@ async fn write(store: &Store, operation: &str) -> Option<Result<Written, Error>>
         "DeleteItem" => WriteKind::Release,
         _ => return None,
     };
+
     let version = Version::new("v2");
-    let names = [Version::new("v1"), version.clone()].into_iter().collect();
+    let accepted_versions = [Version::new("v1"), version.clone()].into_iter().collect();
     let (lease, plan) = (Duration::from_secs(10), Plan::default());
     let write = Write {
         kind,
         version,
-        accepted_versions: names,
+        accepted_versions,
         or_absent: false,
         withdrawn_fencing_token: None,
         unless_asked: false,
@@ -173,58 +176,64 @@ async fn write(store: &Store, operation: &str) -> Option<Result<Written, Error>>
         plan,
     };
     let fields = RecordFields { delete_on_release, ..RecordFields::plain() };
+
     let permit = store.permit(Urgency::Normal).await.expect("a permit is free");
     Some(store.write(permit, &Key::new("job"), &write, &fields).await)
 }
 
-/// A write is applied only after a successful HTTP response, and refused only after a failed condition. Everything else
-/// is an error, after which the write may have been applied or may still be (R5).
-fn answered(text: &str) {
+/// Checks that a write counts as applied only after a successful HTTP response, and as refused only after a failed
+/// condition. Any other response must give an error, because the write may have been applied or may still be (R5).
+fn check_case(text: &str) {
     thread_local! {
         static RUNTIME: tokio::runtime::Runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     }
-    let Some((operation, answer)) = parse(text) else { return };
-    let store = store(answer.clone());
+
+    let Some((operation, response)) = parse(text) else { return };
+    let store = store(response.clone());
+
     let error = RUNTIME.with(|runtime| {
         runtime.block_on(async {
             match write(&store, operation).await {
                 Some(Ok(Written::Applied(_))) => {
-                    assert!(answer.succeeds(), "applied by {answer:?}");
+                    assert!(response.succeeds(), "applied by {response:?}");
                     None
                 }
                 Some(Ok(Written::Refused(_))) => {
-                    assert!(!answer.succeeds(), "refused by {answer:?}");
+                    assert!(!response.succeeds(), "refused by {response:?}");
                     let failed = "ConditionalCheckFailedException";
-                    let FuzzedResponse::Response { headers, body, .. } = &answer else {
-                        panic!("refused by {answer:?}")
+                    let FuzzedResponse::Response { headers, body, .. } = &response else {
+                        panic!("refused by {response:?}")
                     };
                     let has_code = body.contains(failed) || headers.iter().any(|(_, value)| value.contains(failed));
-                    assert!(has_code || body.contains('\\'), "refused by {answer:?}");
+                    assert!(has_code || body.contains('\\'), "refused by {response:?}");
                     None
                 }
                 Some(Err(error)) => Some(error),
                 None => {
                     let read = store.read(&Key::new("job"), Consistency::Strong, Urgency::Normal).await;
-                    assert!(read.is_err() || answer.succeeds(), "read from {answer:?}");
+                    assert!(read.is_err() || response.succeeds(), "read from {response:?}");
                     read.err()
                 }
             }
         })
     });
+
     if let Some(error) = error {
-        check_error(&error, &answer);
+        check_error(&error, &response);
     }
 }
 
-/// The error has a kind that requests can end with, and a short message of one line. An unknown error is transient.
-fn check_error(error: &Error, answer: &FuzzedResponse) {
+/// Checks that the error has the right kind for the response, and a short message of one line. An error that the crate
+/// does not know must count as transient.
+fn check_error(error: &Error, response: &FuzzedResponse) {
     let (kind, message) = (error.kind(), error.to_string());
-    assert!(ErrorKind::OF_REQUESTS.contains(&kind), "{kind:?} from {answer:?}");
+    assert!(ErrorKind::OF_REQUESTS.contains(&kind), "{kind:?} from {response:?}");
     assert!(message.len() <= 1_500 && message.chars().count() <= 500, "{} bytes: {message}", message.len());
-    assert!(message.len() > 20 && !message.chars().any(char::is_control), "{message:?} from {answer:?}");
+    assert!(message.len() > 20 && !message.chars().any(char::is_control), "{message:?} from {response:?}");
     assert!(error.clone().to_string() == message);
-    match answer {
+
+    match response {
         FuzzedResponse::NoConnection(why) => {
             // The SDK reports a faulty configuration like a failed connection, with one of these texts.
             let of_configuration = ["Missing Region", "missing signing region", "failed to apply endpoint"];
@@ -232,11 +241,11 @@ fn check_error(error: &Error, answer: &FuzzedResponse) {
             let expected_kind = if is_misconfigured { ErrorKind::InvalidInput } else { ErrorKind::Unavailable };
             let why = why.to_ascii_lowercase();
             let mentions_credentials = why.contains("credentials") || why.contains("identity");
-            assert!(kind == expected_kind || mentions_credentials, "{kind:?} from {answer:?}");
+            assert!(kind == expected_kind || mentions_credentials, "{kind:?} from {response:?}");
         }
         FuzzedResponse::Response { .. } => match code_of(error) {
             Some((code, message)) => assert_eq!(kind, expected(&code, &message), "{code:?} {message:?}"),
-            None => assert_eq!(kind, ErrorKind::Unavailable, "{answer:?}"),
+            None => assert_eq!(kind, ErrorKind::Unavailable, "{response:?}"),
         },
     }
 }
@@ -253,7 +262,7 @@ fn code_of(error: &Error) -> Option<(String, String)> {
     of::<UpdateItemError>(source).or_else(|| of::<DeleteItemError>(source)).or_else(|| of::<GetItemError>(source))
 }
 
-/// The kind of an error by the API reference, written independently of the code under test.
+/// The error kind that DynamoDB's API reference implies for a code. This table is independent of the code under test.
 fn expected(code: &str, message: &str) -> ErrorKind {
     const BY_KIND: [(ErrorKind, &[&str]); 6] = [
         (ErrorKind::InvalidInput, &["SerializationException", "UnknownOperationException"]),
@@ -293,6 +302,7 @@ fn expected(code: &str, message: &str) -> ErrorKind {
             ],
         ),
     ];
+
     match BY_KIND.iter().find(|(_, codes)| codes.contains(&code)) {
         Some((kind, _)) => *kind,
         None if code == "ValidationException" => {

@@ -1,4 +1,5 @@
-//! The checkpoint of a shard: a value, and the position of the last request that was applied to it.
+//! The checkpoint of a shard. Its record has the user's value, and the fencing token and the number of the last write,
+//! by which DynamoDB refuses older writes.
 
 use std::time::Duration;
 
@@ -9,71 +10,74 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{Consistency, Urgency, Version};
 use crate::store::client::Store;
 use crate::store::format::attribute::{self, Item};
-use crate::store::format::expression::Expression;
+use crate::store::format::expression::{Expression, number};
 use crate::store::format::fields::DataChange;
 use crate::store::format::key::Key;
 use crate::store::format::lease_format::LeaseFormat;
-use crate::store::format::record::token;
+use crate::store::format::record::fencing_token;
 use crate::store::transport::operation::Op;
+use crate::store::write::{ReturnedAttributes, UpdateOutcome};
 
-/// A load, a save, or the deletion of the value.
+/// A write that saves, deletes or loads a checkpoint's value. A load is a write too, because it stores the new owner's
+/// fencing token.
 #[derive(Debug)]
 pub(crate) struct CheckpointWrite<'a> {
     pub(crate) fencing_token: u64,
-    /// Orders the requests that have one token.
+    /// Orders the writes that have the same fencing token.
     pub(crate) number: u64,
     pub(crate) value: &'a DataChange,
-    /// The wall clock, for people only.
+    /// The time of the write since 1970. It is stored for operators, and does not order writes.
     pub(crate) time: Duration,
     pub(crate) version: &'a Version,
     pub(crate) owner: &'a str,
 }
 
-/// A record, as it was read.
+/// A decoded checkpoint record.
 #[derive(Debug)]
 pub(crate) struct StoredCheckpoint {
     pub(crate) fencing_token: u64,
     pub(crate) value: Option<Vec<u8>>,
-    /// Since the Unix epoch. 894a76c neither sets nor removes it.
+    /// When the value was saved, as the time since 1970. Release 894a76c neither sets nor removes this time, so it may
+    /// be missing or outdated.
     pub(crate) saved_at: Option<Duration>,
 }
 
 impl Expression {
-    /// G12: no request is applied after a later one. A record without a number is not a checkpoint, and stays as it is.
+    /// Applies `write` unless the record already has a later write, by fencing token and then by number (G12). A record
+    /// without a number is not a checkpoint, so the condition refuses to change it.
     fn checkpoint(write: &CheckpointWrite<'_>, partition_key: &str) -> Self {
-        let mut this = Self::new();
-        this.version(write.version);
-        this.token(write.fencing_token);
-        this.set("#number", attribute::CHECKPOINT, ":number", AttributeValue::N(write.number.to_string()));
-        this.like_released_lock(write.owner, LeaseFormat::Milliseconds);
-        this.data(write.value);
+        let mut expression = Self::new();
+        expression.set_version(write.version);
+        expression.set_fencing_token(write.fencing_token);
+        expression.set("#number", attribute::CHECKPOINT, ":number", number(write.number));
+        expression.set_released_lock_attributes(write.owner, LeaseFormat::Milliseconds);
+
+        expression.change_data(write.value);
         match write.value {
             DataChange::Keep => {}
-            DataChange::Clear => this.remove("#saved", attribute::SAVED_AT),
+            DataChange::Clear => expression.remove("#saved", attribute::SAVED_AT),
             DataChange::Set(_) | DataChange::SetIfAbsent(_) => {
-                this.set(
-                    "#saved",
-                    attribute::SAVED_AT,
-                    ":saved",
-                    AttributeValue::N(write.time.as_millis().to_string()),
-                );
+                expression.set("#saved", attribute::SAVED_AT, ":saved", number(write.time.as_millis()));
             }
         }
-        this.name("#key", partition_key);
+
+        expression.define_name("#key", partition_key);
         let earlier_owner = "#token < :token AND attribute_exists(#number)";
         let earlier_request = "#token = :token AND #number <= :number";
-        this.condition = format!("attribute_not_exists(#key) OR ({earlier_owner}) OR ({earlier_request})");
-        this.finish();
-        this
+        expression.condition = format!("attribute_not_exists(#key) OR ({earlier_owner}) OR ({earlier_request})");
+
+        expression.finish();
+        expression
     }
 }
 
 impl Store {
     pub(crate) async fn read_checkpoint(&self, key: &Key) -> Result<Option<StoredCheckpoint>, Error> {
-        self.read_item(key, Consistency::Strong, Urgency::Normal).await?.map(|item| decode(&item, key)).transpose()
+        let item = self.read_item(key, Consistency::Strong, Urgency::Normal).await?;
+        item.map(|item| decode(&item, key)).transpose()
     }
 
-    /// Returns the record after the write. `Err` inside has the record that refused it.
+    /// Returns the checkpoint after the write. If the write is refused, the inner `Err` has the stored checkpoint.
     pub(crate) async fn write_checkpoint(
         &self,
         key: &Key,
@@ -82,26 +86,31 @@ impl Store {
         let permit = self.permit(Urgency::Normal).await?;
         let attempt = |client: Client| {
             let expression = Expression::checkpoint(write, &self.schema.partition_key);
-            async move { self.update_item(&client, key, expression, true).await }
+            async move { self.update_item(&client, key, expression, ReturnedAttributes::All).await }
         };
+
         Ok(match self.attempts.send(Op::UpdateItem, permit, attempt).await? {
-            Ok(new) => Ok(decode(&new.unwrap_or_default(), key)?),
-            Err(old) => Err(decode(&old.unwrap_or_default(), key)?),
+            UpdateOutcome::Applied(item) => Ok(decode(&item.unwrap_or_default(), key)?),
+            UpdateOutcome::Refused(item) => Err(decode(&item.unwrap_or_default(), key)?),
         })
     }
 }
 
 fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
-    let value = item.get(attribute::DATA).map(AttributeValue::as_b).transpose();
-    match (item.get(attribute::CHECKPOINT), token(item), value) {
-        (Some(AttributeValue::N(_)), Ok(Some(token)), Ok(value)) => {
-            let millis = item.get(attribute::SAVED_AT).and_then(|time| time.as_n().ok()?.parse().ok());
-            let (value, saved_at) = (value.map(|value| value.as_ref().to_vec()), millis.map(Duration::from_millis));
-            Ok(StoredCheckpoint { fencing_token: token, value, saved_at })
-        }
-        _ => Err(Error::new(
-            ErrorKind::MalformedRecord,
-            format!("the record {key} is not a checkpoint: it is damaged, or belongs to a lock with this key"),
-        )),
-    }
+    let not_a_checkpoint = || {
+        let message =
+            format!("the record {key} is not a checkpoint: it is damaged, or belongs to a lock with this key");
+        Error::new(ErrorKind::MalformedRecord, message)
+    };
+
+    let Some(AttributeValue::N(_)) = item.get(attribute::CHECKPOINT) else { return Err(not_a_checkpoint()) };
+    let Ok(Some(fencing_token)) = fencing_token(item) else { return Err(not_a_checkpoint()) };
+    let value = match item.get(attribute::DATA) {
+        None => None,
+        Some(AttributeValue::B(value)) => Some(value.as_ref().to_vec()),
+        Some(_) => return Err(not_a_checkpoint()),
+    };
+
+    let saved_at_millis = item.get(attribute::SAVED_AT).and_then(|time| time.as_n().ok()?.parse().ok());
+    Ok(StoredCheckpoint { fencing_token, value, saved_at: saved_at_millis.map(Duration::from_millis) })
 }

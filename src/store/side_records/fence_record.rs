@@ -1,4 +1,5 @@
-//! The fence record beside a lock's record, which holds the last fencing token that was sealed.
+//! The fence record, a side record that holds a lock's latest fencing token for users' transactions to check. A *seal*
+//! is the write by which a new holder stores its fencing token there.
 
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::types::builders::ConditionCheckBuilder;
@@ -8,17 +9,18 @@ use crate::error::Error;
 use crate::protocol::{SealOutcome, Urgency, Version};
 use crate::store::client::Store;
 use crate::store::format::attribute::{self, Item};
-use crate::store::format::expression::Expression;
+use crate::store::format::expression::{Expression, number};
 use crate::store::format::key::Key;
 use crate::store::format::lease_format::LeaseFormat;
-use crate::store::format::record::{Malformed, StoredItem, token};
+use crate::store::format::record::fencing_token;
 use crate::store::transport::operation::Op;
+use crate::store::write::{ReturnedAttributes, UpdateOutcome};
 
-/// One seal: the token that it writes, and the token that it replaces.
+/// The values of one seal.
 #[derive(Debug)]
 pub(crate) struct Seal<'a> {
     pub(crate) fencing_token: u64,
-    /// The token that the fence record had when it was read, if any.
+    /// The fencing token that the fence record had when it was read, and that the seal replaces.
     pub(crate) seen: Option<u64>,
     pub(crate) version: &'a Version,
     pub(crate) owner: &'a str,
@@ -26,90 +28,98 @@ pub(crate) struct Seal<'a> {
 }
 
 impl Expression {
-    /// Replaces the token that was seen in the fence record by a larger one, and no other token (R6).
+    /// Stores the seal's fencing token, on the condition that the fence record still has the fencing token that was
+    /// read (R6). So a late seal fails once a newer term has sealed, even if the late seal's fencing token is larger.
     ///
-    /// So a late seal fails once the token of a newer term is there, even if its own token is larger. The version
-    /// identifies our own seal when its answer was lost.
+    /// The condition also accepts the seal's own version, so that the seal can be repeated after a lost response.
     pub(super) fn seal(seal: &Seal<'_>) -> Self {
-        let mut this = Self::new();
-        this.token(seal.fencing_token);
-        this.version(seal.version);
-        this.like_released_lock(seal.owner, seal.lease_format);
+        let mut expression = Self::new();
+        expression.set_fencing_token(seal.fencing_token);
+        expression.set_version(seal.version);
+        expression.set_released_lock_attributes(seal.owner, seal.lease_format);
+
         let unchanged = match seal.seen {
             Some(seen) => {
-                this.values.insert(":seen".into(), AttributeValue::N(seen.to_string()));
+                expression.define_value(":seen", number(seen));
                 "#token = :seen"
             }
             None => "attribute_not_exists(#token)",
         };
-        this.condition = format!("{unchanged} OR #version = :version");
-        this.finish();
-        this
+        expression.condition = format!("{unchanged} OR #version = :version");
+
+        expression.finish();
+        expression
     }
 
-    /// An operator's repair: replaces the value that was seen, whether or not it is a readable token.
+    /// A seal for an operator's repair, which replaces the value `seen` even if that is not a valid fencing token.
     pub(in crate::store) fn repair_fence(seal: &Seal<'_>, seen: Option<&AttributeValue>) -> Self {
-        let mut this = Self::seal(seal);
+        let mut expression = Self::seal(seal);
         if let Some(seen) = seen {
-            this.values.insert(":seen".into(), seen.clone());
-            this.condition = "#token = :seen OR #version = :version".into();
+            expression.define_value(":seen", seen.clone());
+            expression.condition = "#token = :seen OR #version = :version".into();
         }
-        this
+        expression
     }
 
-    /// A condition that holds while `token` is the last sealed token.
-    fn is_sealed(token: u64) -> Self {
-        let mut this = Self::new();
-        this.name("#token", attribute::TOKEN);
-        this.values.insert(":token".into(), AttributeValue::N(token.to_string()));
-        this.condition = "#token = :token".into();
-        this
+    /// A condition that holds while the item has this fencing token.
+    fn has_fencing_token(fencing_token: u64) -> Self {
+        let mut expression = Self::new();
+        expression.define_name("#token", attribute::TOKEN);
+        expression.define_value(":token", number(fencing_token));
+        expression.condition = "#token = :token".into();
+        expression
     }
 }
 
 impl Store {
-    /// Reads the last token that was sealed for `key`. `None` if there is none.
+    /// Reads the fencing token in the fence record of `key`. `None` if no fencing token was sealed.
     pub(crate) async fn sealed_token(&self, key: &Key) -> Result<Option<u64>, Error> {
-        let fence = key.fence();
-        let request = |client: &_| {
-            let read = self.get_request(client, &fence).consistent_read(true).projection_expression("#token");
-            read.expression_attribute_names("#token", attribute::TOKEN)
+        let fence_key = key.fence();
+        let build_request = |client: &_| {
+            self.get_request(client, &fence_key)
+                .consistent_read(true)
+                .projection_expression("#token")
+                .expression_attribute_names("#token", attribute::TOKEN)
         };
-        self.get_item(request, Urgency::Normal).await?.map_or(Ok(None), |item| sealed(&item, key))
+
+        let item = self.get_item(build_request, Urgency::Normal).await?;
+        decode_sealed(item.as_ref(), key)
     }
 
-    /// Writes the token of a term into the fence record of `key`.
+    /// Writes the fencing token of a term into the fence record of `key`.
     pub(crate) async fn seal(&self, urgency: Urgency, key: &Key, seal: &Seal<'_>) -> Result<SealOutcome, Error> {
-        let (permit, fence) = (self.permit(urgency).await?, key.fence());
+        let permit = self.permit(urgency).await?;
+        let fence_key = &key.fence();
         let attempt = |client: Client| {
-            let (expression, fence) = (Expression::seal(seal), &fence);
-            async move { self.update_item(&client, fence, expression, false).await }
+            let expression = Expression::seal(seal);
+            async move { self.update_item(&client, fence_key, expression, ReturnedAttributes::Updated).await }
         };
+
         match self.attempts.send(Op::UpdateItem, permit, attempt).await? {
-            Ok(_) => Ok(SealOutcome::Done),
-            Err(old) => Ok(SealOutcome::Found(old.as_ref().map_or(Ok(None), |item| sealed(item, key))?)),
+            UpdateOutcome::Applied(_) => Ok(SealOutcome::Done),
+            UpdateOutcome::Refused(item) => decode_sealed(item.as_ref(), key).map(SealOutcome::Found),
         }
     }
 
-    /// A check for a user's transaction. It holds while `token` is the last token that was sealed for `key`.
-    pub(crate) fn fence_check(&self, key: &Key, token: u64) -> ConditionCheckBuilder {
-        self.token_check(&key.fence(), token)
+    /// A check for a user's transaction, which holds while the fence record of `key` has this fencing token.
+    pub(crate) fn fence_check(&self, key: &Key, fencing_token: u64) -> ConditionCheckBuilder {
+        self.token_check(&key.fence(), fencing_token)
     }
 
-    /// A check that holds while the record under `key` has this token.
-    pub(crate) fn token_check(&self, key: &Key, token: u64) -> ConditionCheckBuilder {
-        let expression = Expression::is_sealed(token);
+    /// A check for a user's transaction, which holds while the record under `key` itself has this fencing token.
+    pub(crate) fn token_check(&self, key: &Key, fencing_token: u64) -> ConditionCheckBuilder {
+        let expression = Expression::has_fencing_token(fencing_token);
         ConditionCheck::builder()
             .table_name(&self.schema.table)
             .set_key(Some(self.key_attributes(key)))
             .condition_expression(expression.condition)
-            .set_expression_attribute_names(Some(expression.names))
+            .set_expression_attribute_names(Some(expression.attribute_names))
             .set_expression_attribute_values(Some(expression.values))
     }
 }
 
-/// The token in the fence record of `key`.
-fn sealed(item: &Item, key: &Key) -> Result<Option<u64>, Error> {
-    let damaged = |what: Malformed| StoredItem::Malformed(what).obstacle(&key.fence());
-    token(item).or_else(|what| damaged(what).map_or(Ok(None), Err))
+/// Decodes the fencing token in `item`, which is the fence record of the lock `key`.
+fn decode_sealed(item: Option<&Item>, key: &Key) -> Result<Option<u64>, Error> {
+    let Some(item) = item else { return Ok(None) };
+    fencing_token(item).map_err(|malformed| Error::no_lock_record(&key.fence(), malformed))
 }

@@ -1,4 +1,4 @@
-//! The history of an election: its ended terms, as text in a record beside its own.
+//! The history of an election: its ended terms, stored as text in a side record.
 
 use super::text_record::{Content, TextKind, TextRecord, TextWrite, Versioned};
 use crate::error::Error;
@@ -12,9 +12,11 @@ use crate::store::format::recorded_end::end_reason;
 
 /// How many characters of an owner name are kept.
 const MAX_OWNER: usize = 100;
-/// In place of a value that nobody knows.
+/// Stands for an unknown value in a line of the history.
 const UNKNOWN: &str = "-";
+/// Stands for the end reason of a term whose leader did not release the lease.
 const EXPIRED: &str = "expired";
+/// Stands for the end reason of a term whose lease was released for an unknown reason.
 const RELEASED: &str = "released";
 
 /// A term that has ended, from the [history](crate::LockClient::past_terms) of an election.
@@ -44,9 +46,14 @@ pub struct PastTerm {
 }
 
 impl PastTerm {
-    /// The term that a record shows, as if it was over. `None` if the record shows a claim that was taken back.
+    /// The history entry for the latest term in `record`, assuming that this term is over. `None` if the record shows a
+    /// claim that was taken back.
     pub(crate) fn of(record: &LockRecord) -> Option<Self> {
-        (!record.is_withdrawn).then(|| Self {
+        if record.is_withdrawn {
+            return None;
+        }
+
+        Some(Self {
             fencing_token: record.fencing_token(),
             owner: truncated(record.owner(), MAX_OWNER),
             acquired_at: record.acquired_at().and_then(in_millis),
@@ -56,53 +63,72 @@ impl PastTerm {
         })
     }
 
-    /// The term of a holder that has released its lease. `None` if its claim was taken back.
-    pub(crate) fn of_holder(fields: &RecordFields, token: u64) -> Option<Self> {
+    /// The history entry of a holder that has released its lease with these `fields`. `None` if the fields have no end,
+    /// or if the holder's claim was taken back.
+    pub(crate) fn of_holder(fields: &RecordFields, fencing_token: u64) -> Option<Self> {
         let end = fields.end.as_ref()?;
+        let end_reason = end.reason?;
+        let fencing_token = match fields.token_change {
+            TokenChange::Set => Some(fencing_token),
+            TokenChange::Keep | TokenChange::Forget => None,
+        };
+
         Some(Self {
-            fencing_token: (fields.token_change == TokenChange::Set).then_some(token),
+            fencing_token,
             owner: truncated(&fields.owner, MAX_OWNER),
             acquired_at: in_millis(&fields.acquired_at),
             ended_at: in_millis(&end.at),
             is_released: true,
-            end_reason: Some(end.reason?),
+            end_reason: Some(end_reason),
         })
     }
 
-    /// Ends the term at its leader's last sign of life, unless that leader has recorded the end itself.
+    /// Uses `time`, at which the leader was last known to be alive, as the end of the term, unless the leader has
+    /// recorded an end itself.
     pub(crate) fn was_alive_at(&mut self, time: &str) {
         if self.ended_at.is_none() {
             self.ended_at = in_millis(time);
         }
     }
 
-    /// Tokens may begin anew after a record was deleted. Third-party clients have neither tokens nor times.
+    /// Whether both entries describe the same term.
     fn is_same(&self, other: &Self) -> bool {
-        (self.fencing_token, &self.acquired_at, &self.owner) == (other.fencing_token, &other.acquired_at, &other.owner)
-            && (self.acquired_at.is_some() || self.ended_at == other.ended_at)
+        // The fencing token alone is not enough, because fencing tokens may start again after a record was deleted.
+        let has_same_start = self.fencing_token == other.fencing_token
+            && self.acquired_at == other.acquired_at
+            && self.owner == other.owner;
+
+        // Third-party clients store neither a fencing token nor a time of acquisition, so only the end tells their
+        // terms apart.
+        has_same_start && (self.acquired_at.is_some() || self.ended_at == other.ended_at)
     }
 
-    /// Begins with the end of the line before.
+    /// Formats the term as a line of the history, including the line break before it.
     fn line(&self) -> String {
-        let text = |value: &Option<String>| value.clone().unwrap_or_else(|| UNKNOWN.to_owned());
-        let token = self.fencing_token.map_or_else(|| UNKNOWN.to_owned(), |token| token.to_string());
-        let end = match self.end_reason {
-            _ if !self.is_released => EXPIRED,
-            None => RELEASED,
-            Some(reason) => reason.as_str(),
-        };
-        format!("\n{token} {} {} {end} {}", text(&self.acquired_at), text(&self.ended_at), self.owner)
+        let fencing_token = self.fencing_token.map_or_else(|| UNKNOWN.to_owned(), |number| number.to_string());
+        let acquired_at = self.acquired_at.as_deref().unwrap_or(UNKNOWN);
+        let ended_at = self.ended_at.as_deref().unwrap_or(UNKNOWN);
+        let end = if self.is_released { self.end_reason.map_or(RELEASED, EndReason::as_str) } else { EXPIRED };
+
+        format!("\n{fencing_token} {acquired_at} {ended_at} {end} {}", self.owner)
     }
 
-    /// `None` if the line is damaged.
+    /// Parses a line of the history. `None` if the line is damaged.
     fn parse(line: &str) -> Option<Self> {
+        // The owner name comes last, because it may contain spaces.
         let mut words = line.splitn(5, ' ');
-        let mut known = || words.next().map(|word| Some(word).filter(|word| *word != UNKNOWN));
-        let (token, acquired_at, ended_at, end) = (known()?, known()?, known()?, known()??);
-        let token = token.map(|token| token.parse().ok());
+        let fencing_token = match unless_unknown(words.next()?) {
+            Some(digits) => Some(digits.parse().ok()?),
+            None => None,
+        };
+        let acquired_at = unless_unknown(words.next()?);
+        let ended_at = unless_unknown(words.next()?);
+        let end = unless_unknown(words.next()?)?;
+        let owner = words.next()?;
+
         Some(Self {
-            fencing_token: if token == Some(None) { return None } else { token.flatten() },
-            owner: truncated(words.next()?, MAX_OWNER),
+            fencing_token,
+            owner: truncated(owner, MAX_OWNER),
             acquired_at: acquired_at.map(str::to_owned),
             ended_at: ended_at.map(str::to_owned),
             is_released: end != EXPIRED,
@@ -111,27 +137,35 @@ impl PastTerm {
     }
 }
 
-/// A time in UTC without its microseconds, on which no two clocks agree. `None` if it is none.
+fn unless_unknown(word: &str) -> Option<&str> {
+    if word == UNKNOWN { None } else { Some(word) }
+}
+
+/// Rewrites a UTC timestamp with exactly three decimals, because the clocks of different machines do not agree more
+/// closely. `None` if `time` is not such a timestamp.
 fn in_millis(time: &str) -> Option<String> {
-    let is_time = |time: &&str| {
-        let is_part = |byte: u8| byte.is_ascii_digit() || b"-:.T".contains(&byte);
-        (19..=30).contains(&time.len()) && time.bytes().all(is_part)
-    };
-    let time = time.strip_suffix('Z').filter(is_time)?;
-    let (second, fraction) = time.split_once('.').unwrap_or((time, ""));
-    Some(format!("{second}.{fraction:0<3.3}Z"))
+    let time = time.strip_suffix('Z')?;
+    let is_time_byte = |byte: u8| byte.is_ascii_digit() || b"-:.T".contains(&byte);
+    let is_time = (19..=30).contains(&time.len()) && time.bytes().all(is_time_byte);
+    if !is_time {
+        return None;
+    }
+
+    let (up_to_seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
+    Some(format!("{up_to_seconds}.{fraction:0<3.3}Z"))
 }
 
 /// How many terms are kept.
 const MAX_TERMS: usize = 50;
-/// The size of the text and the key together. With its other attributes, the item then stays below 4 KB: more would
-/// cost another write unit each time.
+/// The limit for the text and the key together. With its other attributes, the item then stays below 4 KB. A larger
+/// item would cost another write unit in every write.
 const MAX_BYTES: usize = 3_600;
 
-/// The ended terms of one election, the newest one last: first the number of the format, then one term in each line.
+/// The ended terms of one election, the newest term last. The stored text has the number of the format in its first
+/// line, and one term in each further line.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// What the next write replaces. `None`: there is no record yet.
+    /// The version of the record, which the next write replaces. `None` if there is no record yet.
     version: Option<Version>,
     terms: Vec<PastTerm>,
 }
@@ -146,24 +180,31 @@ impl Content for History {
     }
 
     fn decode(text: &str) -> Result<Self, String> {
-        let term =
+        let parse_term =
             |line| PastTerm::parse(line).ok_or_else(|| format!("the line {:?} is not a term", truncated(line, 100)));
-        Ok(Self { version: None, terms: text.split('\n').skip(1).map(term).collect::<Result<_, _>>()? })
+        let terms = text.split('\n').skip(1).map(parse_term).collect::<Result<_, _>>()?;
+        Ok(Self { version: None, terms })
     }
 
-    /// With as many of the latest terms as the record may have.
+    /// Encodes as many of the latest terms as [`MAX_TERMS`] and [`MAX_BYTES`] allow.
     fn encode(&self, key: &Key) -> Result<String, String> {
-        let mut left = MAX_BYTES.saturating_sub(key.partition().len() + key.sort_value().map_or(0, str::len));
-        let fits = |line: &String| {
-            let fits = line.len() <= left;
-            left = left.saturating_sub(line.len());
-            fits
-        };
-        let mut kept: Vec<String> =
-            self.terms.iter().rev().take(MAX_TERMS).map(PastTerm::line).take_while(fits).collect();
-        kept.push(Self::FORMAT.to_string());
-        kept.reverse();
-        Ok(kept.concat())
+        let key_bytes = key.partition().len() + key.sort_value().map_or(0, str::len);
+        let mut bytes_left = MAX_BYTES.saturating_sub(key_bytes);
+
+        // The lines are collected backwards, so that the oldest terms are left out.
+        let mut lines = Vec::new();
+        for term in self.terms.iter().rev().take(MAX_TERMS) {
+            let line = term.line();
+            if line.len() > bytes_left {
+                break;
+            }
+            bytes_left -= line.len();
+            lines.push(line);
+        }
+        lines.push(Self::FORMAT.to_string());
+
+        lines.reverse();
+        Ok(lines.concat())
     }
 }
 
@@ -175,18 +216,20 @@ impl History {
         Ok(Self { version: Some(version), ..content })
     }
 
-    /// Adds a term where it belongs, since that of an earlier leader may come later. `false` if it is known.
+    /// Inserts a term by its time of acquisition, because an earlier term may be reported after a later term. Returns
+    /// `false` if the history already has the term.
     pub(crate) fn add(&mut self, term: PastTerm) -> bool {
         if self.terms.iter().any(|known| known.is_same(&term)) {
             return false;
         }
+
         let is_earlier = |known: &PastTerm| term.acquired_at.is_none() || known.acquired_at <= term.acquired_at;
         let place = self.terms.iter().rposition(is_earlier).map_or(0, |last| last + 1);
         self.terms.insert(place, term);
         true
     }
 
-    /// The newest one last.
+    /// The terms, the newest term last.
     pub(crate) fn into_terms(self) -> Vec<PastTerm> {
         self.terms
     }
@@ -196,10 +239,11 @@ impl Store {
     /// Reads the history of the election under `key`.
     pub(crate) async fn read_history(&self, key: &Key, consistency: Consistency) -> Result<History, Error> {
         let key = key.terms();
-        History::of(self.read_text(&key, History::KIND, consistency).await?, &key)
+        let record = self.read_text(&key, History::KIND, consistency).await?;
+        History::of(record, &key)
     }
 
-    /// Replaces the history that was read. `Err` inside has the one that another write has left.
+    /// Replaces the history that was read. If another write came first, the inner `Err` has the stored history.
     pub(crate) async fn write_history(
         &self,
         key: &Key,
@@ -210,9 +254,10 @@ impl Store {
         let key = key.terms();
         let content = history.text(&key)?;
         let write = TextWrite { version, replaces: history.version.as_ref(), owner, content: &content };
+
         match self.write_text(&key, History::KIND, &write, Urgency::Low).await? {
             Ok(()) => Ok(Ok(())),
-            Err(other) => History::of(other, &key).map(Err),
+            Err(stored) => History::of(stored, &key).map(Err),
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Sends an operation in one or more attempts, so that slow answers and dead connections cost no lease (R11).
+//! Sends an operation in one or more attempts, so that slow responses and dead connections cost no lease (R11).
 //!
-//! [`ResendSchedule`] decides when a further attempt is due, and [`Sockets`](crate::protocol::Sockets) whether it is sent. It
-//! uses a new connection, because the old ones may be dead.
+//! An attempt that is sent while the first attempt still has no response is a *resend*. [`ResendSchedule`] decides when
+//! a resend is due, and [`Sockets`](crate::protocol::Sockets) whether there is room for it. A resend uses a new
+//! connection, because the old connections may be dead.
 //!
-//! A refusal, a throttled request and a failed connection are answers too. The SDK's own retries handle those.
+//! Refusals, throttling and failed connections cause no resend. The SDK's own retries handle them within an attempt.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,14 +21,15 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{Moment, ResendSchedule, SocketLimits, Urgency};
 use crate::timing::Timing;
 
-/// How long one client waits for answers.
+/// How long one client waits for responses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestTimeouts {
-    /// `p`: an attempt without an answer for this time is overdue, and a further one is sent.
+    /// An attempt without a response for this time is overdue, and is resent. The rules call this time `p`.
     pub(crate) resend: Duration,
-    /// `A`: limits how long a request waits for its permit, and how long a start waits for the table's description.
+    /// Limits how long a request waits for its permit, and how long a starting client waits for the table's
+    /// description. The rules call this time `A`.
     pub(crate) operation: Duration,
-    /// How long the answer to an operation can be of use.
+    /// Limits an operation with all its attempts, because a later response would be of no use.
     pub(crate) response: Duration,
 }
 
@@ -51,12 +53,13 @@ pub(crate) type Connect = Box<dyn Fn() -> Client + Send + Sync>;
 /// Sends attempts, and replaces connections that may be dead.
 pub(in crate::store) struct Attempts {
     current: Mutex<CurrentClient>,
-    /// `None`: the user provides the connections, so they are never replaced here.
+    /// `None` if the user provides the connections, which are then never replaced.
     reconnect: Option<Connect>,
     timeouts: RequestTimeouts,
     table: String,
-    for_leases: Arc<Permits>,
-    for_others: Arc<Permits>,
+    /// Requests for held leases have their own permits, so that other requests cannot delay them.
+    lease_permits: Arc<Permits>,
+    other_permits: Arc<Permits>,
 }
 
 impl Attempts {
@@ -71,8 +74,8 @@ impl Attempts {
             reconnect,
             timeouts,
             table: table.to_owned(),
-            for_leases: Permits::new(SocketLimits::LEASES, timeouts.resend),
-            for_others: Permits::new(SocketLimits::OTHERS, timeouts.resend),
+            lease_permits: Permits::new(SocketLimits::LEASES, timeouts.resend),
+            other_permits: Permits::new(SocketLimits::OTHERS, timeouts.resend),
         }
     }
 
@@ -88,34 +91,37 @@ impl Attempts {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client without the connections of the pool `overdue`: one of them did not answer, so none of them is trusted.
-    /// The first caller replaces the pool for all others.
-    fn client_without(&self, overdue: u64) -> CurrentClient {
+    /// Returns the client for a resend. An attempt in the pool of `overdue_generation` got no response, so all
+    /// connections of that pool may be dead. If that pool is still the current pool, it is replaced for all requests.
+    fn client_for_resend(&self, overdue_generation: u64) -> CurrentClient {
         let mut current = self.current();
-        if current.generation == overdue
+        if current.generation == overdue_generation
             && let Some(reconnect) = &self.reconnect
         {
-            *current = CurrentClient { client: reconnect(), generation: overdue + 1 };
+            *current = CurrentClient { client: reconnect(), generation: overdue_generation + 1 };
         }
         current.clone()
     }
 
     /// Asks for the permit of a first attempt, which may have to [wait](Permit::granted).
-    pub(in crate::store) fn request(&self, urgency: Urgency) -> Permit {
-        if urgency.left().is_some() { &self.for_leases } else { &self.for_others }.request(urgency)
+    pub(in crate::store) fn request_permit(&self, urgency: Urgency) -> Permit {
+        let is_for_lease = urgency.left().is_some();
+        let permits = if is_for_lease { &self.lease_permits } else { &self.other_permits };
+        permits.request(urgency)
     }
 
     /// Waits for the permit of a first attempt, for one operation timeout at most.
     pub(in crate::store) async fn permit(&self, urgency: Urgency) -> Result<Permit, Error> {
-        let permit = self.request(urgency);
+        let permit = self.request_permit(urgency);
         if permit.is_waiting() {
             timeout(self.timeouts.operation, permit.granted()).await.map_err(|_| self.no_permit_error())?;
         }
         Ok(permit)
     }
 
-    /// Sends the request that `make` creates, and returns its answer. While there is none, further attempts are sent
-    /// for as long as an answer can be of use. The error of one attempt is returned only if no other one succeeds.
+    /// Sends a request by calling `send_request`, and returns the response. While there is no response, the request is
+    /// resent, until [`RequestTimeouts::response`] has passed. The error of an attempt is returned only if no other
+    /// attempt succeeds.
     ///
     /// # Cancel safety
     ///
@@ -124,82 +130,97 @@ impl Attempts {
         &self,
         op: Op,
         permit: Permit,
-        make: impl Fn(Client) -> F + Send + Sync,
+        send_request: impl Fn(Client) -> F + Send + Sync,
     ) -> Result<T, Error>
     where
         T: Send,
         F: Future<Output = Result<T, Error>> + Send,
     {
-        let CurrentClient { client, generation } = self.current().clone();
-        let (permits, further) = (Arc::clone(permit.permits()), permit.further());
+        let CurrentClient { client, mut generation } = self.current().clone();
+        let permits = Arc::clone(permit.permits());
+        let request_resend_permit = permit.resend_permits();
+
         let sent = permits.now();
-        let (resends, over) = (permit.resends(sent, self.timeouts.resend), sent.after(self.timeouts.response));
-        let make = &make;
-        let attempt = |permit, client| Box::pin(self.attempt(op, permit, move || make(client)));
-        let mut first = attempt(permit, client);
-        match timeout_at(permits.instant(resends.due().min(over)), &mut first).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                let mut generation = generation;
-                let again = || {
-                    let permit = further()?;
-                    let current = self.client_without(generation);
-                    generation = current.generation;
-                    Some(attempt(permit, current.client))
-                };
-                // Boxed: few operations get here, and the future of every operation would reserve memory for it.
-                Box::pin(self.send_further(op, first, again, resends, &permits, over)).await
-            }
+        let schedule = permit.resend_schedule(sent, self.timeouts.resend);
+        let deadline = sent.after(self.timeouts.response);
+
+        let send_request = &send_request;
+        let start_attempt = |permit, client| Box::pin(self.attempt(op, permit, move || send_request(client)));
+        let mut first_attempt = start_attempt(permit, client);
+        let overdue_at = permits.instant(schedule.due().min(deadline));
+        if let Ok(result) = timeout_at(overdue_at, &mut first_attempt).await {
+            return result;
         }
+
+        let start_resend = || {
+            let permit = request_resend_permit()?;
+            let current = self.client_for_resend(generation);
+            generation = current.generation;
+            Some(start_attempt(permit, current.client))
+        };
+        // Few operations get here. Without the box, the future of every operation would reserve memory for the resends.
+        Box::pin(self.resend_until_response(op, first_attempt, start_resend, schedule, &permits, deadline)).await
     }
 
-    /// One attempt, which keeps its permit until it ends.
+    /// Runs one attempt, which keeps its permit until it ends. The attempt fails if its permit is revoked.
     async fn attempt<T, F>(&self, op: Op, permit: Permit, request: impl FnOnce() -> F + Send) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>> + Send,
     {
         tokio::select! { biased;
-            answer = request() => answer.inspect(|_| permit.answered()),
+            result = request() => {
+                if result.is_ok() {
+                    permit.on_response();
+                }
+                result
+            }
             () = permit.revoked() => Err(self.no_response_error(op)),
         }
     }
 
-    /// Sends further attempts beside the first one until the answer comes, or is of no use at `over`.
-    async fn send_further<T, F>(
+    /// Starts resends beside the first attempt, until an attempt succeeds, all attempts have failed, or `deadline` has
+    /// passed. `start_resend` returns `None` if there is no permit for a resend.
+    async fn resend_until_response<T, F>(
         &self,
         op: Op,
-        first: Pin<Box<F>>,
-        mut again: impl FnMut() -> Option<Pin<Box<F>>> + Send,
-        mut resends: ResendSchedule,
+        first_attempt: Pin<Box<F>>,
+        mut start_resend: impl FnMut() -> Option<Pin<Box<F>>> + Send,
+        mut schedule: ResendSchedule,
         permits: &Permits,
-        over: Moment,
+        deadline: Moment,
     ) -> Result<T, Error>
     where
         T: Send,
         F: Future<Output = Result<T, Error>> + Send,
     {
-        let (mut attempts, mut last_error) = (FuturesUnordered::from_iter([first]), None);
+        let mut attempts = FuturesUnordered::from_iter([first_attempt]);
+        let mut last_error = None;
+
         loop {
             let now = permits.now();
-            if attempts.is_empty() || now >= over {
+            if attempts.is_empty() || now >= deadline {
                 return Err(last_error.unwrap_or_else(|| self.no_response_error(op)));
             }
-            if now >= resends.due() {
-                attempts.extend(again());
-                resends.advance(now);
+
+            if now >= schedule.due() {
+                if let Some(resend) = start_resend() {
+                    attempts.push(resend);
+                }
+                schedule.advance(now);
             }
+
             tokio::select! { biased;
-                Some(answer) = attempts.next() => match answer {
-                    Ok(answer) => return Ok(answer),
-                    // Another attempt may have been applied, whatever the error of this one means.
+                Some(result) = attempts.next() => match result {
+                    Ok(response) => return Ok(response),
+                    // Even if this attempt was certainly not applied, another attempt may have been.
                     Err(error) => last_error = Some(error.maybe_applied()),
                 },
-                () = sleep_until(permits.instant(resends.due().min(over))) => {}
+                () = sleep_until(permits.instant(schedule.due().min(deadline))) => {}
             }
         }
     }
 
-    /// The error of a request that has got no permit in time.
+    /// The error for a request that was not sent, because it got no permit in time.
     pub(in crate::store) fn no_permit_error(&self) -> Error {
         let message = format!(
             "a request to table {} could not be sent in time: the table is too slow, or has too little capacity, for \
@@ -209,7 +230,7 @@ impl Attempts {
         Error::new(ErrorKind::Throttled, message).never_applied()
     }
 
-    /// The error of an operation that was not answered.
+    /// The error for an operation whose response has not arrived in time.
     pub(in crate::store) fn no_response_error(&self, op: Op) -> Error {
         let message = format!("{} on table {} was not answered in time", op.as_str(), self.table);
         Error::new(ErrorKind::Unavailable, message).with_source(std::io::Error::from(std::io::ErrorKind::TimedOut))

@@ -1,11 +1,12 @@
 //! A credentials cache whose loads do not depend on requests (R11: a load outlives the request that needed it).
 //!
 //! The SDK's own cache loads credentials as a part of the first request that needs them, and the load ends with that
-//! request. A provider that is slower than a request would then never succeed. Its early refresh also runs within a
-//! request, which may be a heartbeat, and after a failed one it waits for a minute or more.
+//! request. A provider that is slower than a request would then never succeed. The SDK also refreshes credentials
+//! within a request, which may be a heartbeat, and after a failed refresh it waits for a minute or more.
 //!
-//! While a provider fails or hangs, requests are signed with expired credentials until DynamoDB refuses them. AWS keeps
-//! accepting some of them during an outage of their provider, and the wall clock may be wrong.
+//! While a provider fails or hangs, this cache signs requests with expired credentials until DynamoDB refuses them.
+//! That often works, because AWS keeps accepting some expired credentials during an outage of their provider, and
+//! because this machine's wall clock may be wrong.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -30,7 +31,7 @@ use crate::store::error_text::with_sources;
 /// The time limit for one load.
 ///
 /// A metadata service with its retries takes seconds, and so does a role assumed through STS or a `credential_process`
-/// that asks a server. A provider that has not answered for a minute hangs.
+/// that asks a server. A provider that has returned nothing for a minute is taken to hang.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a number in `0.0..1.0` for each call, so that replicas that started together load at different times.
@@ -46,23 +47,23 @@ pub(crate) struct CredentialsCache {
 }
 
 struct Shared {
-    /// One for each resolver. A client has one resolver for each auth scheme, and those do not change.
+    /// One slot per identity resolver. The map stays small, because a client has one fixed resolver per auth scheme.
     slots: Mutex<BTreeMap<IdentityCachePartition, Slot>>,
     times: Times,
     jitter: Jitter,
-    failed: LoadFailed,
+    on_load_failed: LoadFailed,
 }
 
 /// The time limits of requests that need credentials.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Times {
-    /// The longest time that a request waits for a load. It is shorter than the SDK's limit, so that the error can name
-    /// the reason.
+    /// The longest time that a request waits for a load. This is shorter than the request's own time limit, so that the
+    /// error can name the slow provider as the cause.
     pub(crate) load_wait: Duration,
-    /// The longest time that a request is in flight. A request refused this soon after a load may have been signed
-    /// before it.
+    /// The longest time that a request is in flight. A request that is refused within this time after a load may have
+    /// been signed with the previous credentials.
     pub(crate) request: Duration,
-    /// The shortest time between two loads that refusals cause.
+    /// The shortest time between two loads that are caused by refused credentials.
     pub(crate) ask_again_after: Duration,
 }
 
@@ -71,31 +72,32 @@ pub(crate) struct Times {
 #[error("the store refuses the credentials, and the provider gives no others")]
 pub(super) struct RefusedForGood;
 
-/// Reads the wall clock of the SDK, in milliseconds.
+/// Returns a function that reads the SDK's wall clock, in milliseconds since 1970.
 fn wall_clock(components: &RuntimeComponents) -> impl Fn() -> i128 + Send + Sync + use<> {
     let time = components.time_source();
     move || time.as_ref().map_or(0, |time| millis(time.now()))
 }
 
 impl CredentialsCache {
-    pub(crate) fn new(times: Times, jitter: Jitter, failed: LoadFailed) -> Self {
-        let shared = Shared { slots: Mutex::default(), times, jitter, failed };
+    pub(crate) fn new(times: Times, jitter: Jitter, on_load_failed: LoadFailed) -> Self {
+        let shared = Shared { slots: Mutex::default(), times, jitter, on_load_failed };
         Self { shared: Arc::new(shared) }
     }
 
     /// Waits for the loads in progress, after which a caller can try again. Returns `false` if there were none.
     pub(crate) async fn load_ended(&self) -> bool {
         let loads: Vec<_> = self.shared.lock().values().filter_map(|slot| slot.loading.clone()).collect();
-        let any = !loads.is_empty();
+        let had_loads = !loads.is_empty();
+
         for mut load in loads {
-            // Always an error: the load drops its sender when it ends.
+            // The result is always an error, because a load signals its end by dropping the sender.
             let _ = load.ended.changed().await;
         }
-        any
+        had_loads
     }
 
-    /// Sends a request on which no lease depends. If it fails while credentials are being loaded, sends it again when
-    /// that load has ended.
+    /// Sends a request on which no lease depends. If the request fails for lack of valid credentials, waits for the
+    /// loads in progress, and sends the request once more.
     pub(crate) async fn after_load<T, F>(&self, request: impl Fn() -> F + Send) -> Result<T, Error>
     where
         T: Send,
@@ -110,29 +112,40 @@ impl CredentialsCache {
         }
     }
 
-    /// Notes that DynamoDB refused a request, perhaps because of its credentials. They stay in use until there are
-    /// others, since the refusal may be wrong.
+    /// Notes that DynamoDB refused a request, perhaps because of its credentials, and starts a load if one is due. The
+    /// current credentials stay in use until the provider returns others, because the refusal may have another cause.
     ///
     /// # Errors
     ///
     /// [`RefusedForGood`] if the provider has no other credentials.
-    pub(super) fn refused(&self, components: &RuntimeComponents) -> Result<(), RefusedForGood> {
-        let (mut is_hopeless, wall) = (false, wall_clock(components)());
+    pub(super) fn on_refusal(&self, components: &RuntimeComponents) -> Result<(), RefusedForGood> {
+        let wall_now = wall_clock(components)();
+        let mut is_refused_for_good = false;
+
         for (partition, slot) in &mut *self.shared.lock() {
             let Some(latest) = &mut slot.latest else { continue };
-            latest.is_dead |= latest.is_expired(wall);
-            is_hopeless |= latest.is_hopeless;
+            if latest.is_expired(wall_now) {
+                latest.was_refused_after_expiry = true;
+            }
+            if latest.is_refused_for_good {
+                is_refused_for_good = true;
+            }
+
+            // The refused request may have been signed before these credentials were loaded.
             if latest.since.elapsed() < self.shared.times.request {
                 continue;
             }
-            slot.refused = true;
+
+            slot.has_pending_refusal = true;
             if let Some(resolver) = slot.resolver.clone() {
                 self.load_if_due(*partition, slot, resolver, components);
             }
         }
-        if is_hopeless { Err(RefusedForGood) } else { Ok(()) }
+
+        if is_refused_for_good { Err(RefusedForGood) } else { Ok(()) }
     }
 
+    /// Spawns a [`Load`] if the slot needs new credentials, and no load or backoff is in progress.
     fn load_if_due(
         &self,
         partition: IdentityCachePartition,
@@ -140,53 +153,67 @@ impl CredentialsCache {
         resolver: SharedIdentityResolver,
         components: &RuntimeComponents,
     ) {
-        let wall = wall_clock(components);
-        // Requests are always sent on a runtime. Without one, no load could outlive its request.
+        let wall_clock = wall_clock(components);
+        // Requests are always sent on a runtime. Without a runtime, no load could outlive its request.
         let Ok(runtime) = Handle::try_current() else { return };
-        if !slot.wants_load(wall(), self.shared.times.ask_again_after) {
+        if !slot.wants_load(wall_clock(), self.shared.times.ask_again_after) {
             return;
         }
+
         let (sender, ended) = watch::channel(());
-        let after_refusal = slot.start_load(ended);
-        let (shared, wall) = (Arc::clone(&self.shared), Box::new(wall));
-        let load = Load { shared, partition, wall, after_refusal, result: None, _ended: sender };
+        let is_after_refusal = slot.start_load(ended);
+        let load = Load {
+            shared: Arc::clone(&self.shared),
+            partition,
+            wall_clock: Box::new(wall_clock),
+            is_after_refusal,
+            result: None,
+            _ended: sender,
+        };
         runtime.spawn(load.run(resolver, components.clone()));
     }
 }
 
-/// One load, in a separate task. It goes on when the request that started it ends.
+/// One call of the credentials provider. A load runs in its own task, so it continues after the request that started it
+/// has ended. Dropping the load stores its result in the cache.
 struct Load {
     shared: Arc<Shared>,
     partition: IdentityCachePartition,
-    /// The wall clock, in milliseconds.
-    wall: Box<dyn Fn() -> i128 + Send + Sync>,
-    after_refusal: bool,
+    /// Reads the wall clock, in milliseconds.
+    wall_clock: Box<dyn Fn() -> i128 + Send + Sync>,
+    /// Whether the load was started because DynamoDB had refused the credentials.
+    is_after_refusal: bool,
     result: Option<Result<Identity, String>>,
-    /// Dropped last, after the result was stored.
+    /// Dropping this sender wakes the requests that wait for the load, which happens after `drop` has stored the
+    /// result.
     _ended: watch::Sender<()>,
 }
 
 impl Load {
     async fn run(mut self, resolver: SharedIdentityResolver, components: RuntimeComponents) {
-        // Providers get an empty configuration. None of the SDK's reads it.
+        // An empty configuration is enough, because none of the SDK's providers reads it.
         let settings = ConfigBag::base();
         // The provider may be user code. If it panics, the load has failed.
         let load = AssertUnwindSafe(async { resolver.resolve_identity(&components, &settings).await }).catch_unwind();
-        self.result = Some(match tokio::time::timeout(LOAD_TIMEOUT, load).await {
+
+        let result = match tokio::time::timeout(LOAD_TIMEOUT, load).await {
             Ok(Ok(Ok(identity))) => Ok(identity),
             Ok(Ok(Err(error))) => Err(with_sources(&*error)),
             Ok(Err(panic)) => Err(describe_panic(panic)),
             Err(_) => resolver.fallback_on_interrupt().ok_or(format!("it did not answer within {LOAD_TIMEOUT:?}")),
-        });
+        };
+        self.result = Some(result);
     }
 }
 
 impl Drop for Load {
     fn drop(&mut self) {
         let result = self.result.take().unwrap_or_else(|| Err("its task ended without a result".into()));
-        let failure = self.shared.finish_load(self.partition, result, self.after_refusal, (self.wall)());
+        let wall_now = (self.wall_clock)();
+
+        let failure = self.shared.finish_load(self.partition, result, self.is_after_refusal, wall_now);
         if let Some(failure) = failure {
-            (self.shared.failed)(&failure);
+            (self.shared.on_load_failed)(&failure);
         }
     }
 }
@@ -200,11 +227,11 @@ impl Shared {
         &self,
         partition: IdentityCachePartition,
         result: Result<Identity, String>,
-        after_refusal: bool,
-        wall: i128,
+        is_after_refusal: bool,
+        wall_now: i128,
     ) -> Option<String> {
         let jitter = (self.jitter)();
-        self.lock().entry(partition).or_default().finish_load(result, after_refusal, wall, jitter)
+        self.lock().entry(partition).or_default().finish_load(result, is_after_refusal, wall_now, jitter)
     }
 }
 
@@ -216,27 +243,30 @@ impl ResolveCachedIdentity for CredentialsCache {
         _: &'a ConfigBag,
     ) -> IdentityFuture<'a> {
         let partition = resolver.cache_partition();
-        let wall = wall_clock(runtime_components);
+        let wall_clock = wall_clock(runtime_components);
+
         let available = {
             let mut slots = self.shared.lock();
             let slot = slots.entry(partition).or_default();
             slot.resolver.get_or_insert_with(|| resolver.clone());
             self.load_if_due(partition, slot, resolver, runtime_components);
-            slot.available(wall(), self.shared.times.load_wait)
+            slot.available(wall_clock(), self.shared.times.load_wait)
         };
         let mut loading = match available {
             Available::Identity(identity) => return IdentityFuture::ready(Ok(identity)),
             Available::Loading(loading) => loading,
             Available::Nothing(not_signed) => return IdentityFuture::ready(Err(BoxError::from(not_signed))),
         };
+
         IdentityFuture::new(async move {
-            // `changed` returns an error when the load ends, since its sender is dropped.
-            let ended = tokio::time::timeout(self.shared.times.load_wait, loading.ended.changed()).await.is_ok();
+            // `changed` returns when the load ends, because the load then drops its sender.
+            let has_ended = tokio::time::timeout(self.shared.times.load_wait, loading.ended.changed()).await.is_ok();
+
             let slots = self.shared.lock();
             let Some(slot) = slots.get(&partition) else { return Err("the credentials were forgotten".into()) };
-            match slot.available(wall(), self.shared.times.load_wait) {
+            match slot.available(wall_clock(), self.shared.times.load_wait) {
                 Available::Identity(identity) => Ok(identity),
-                Available::Nothing(not_signed) if ended => Err(not_signed.into()),
+                Available::Nothing(not_signed) if has_ended => Err(not_signed.into()),
                 Available::Loading(_) | Available::Nothing(_) => Err(slot.still_loading(loading.since).into()),
             }
         })
@@ -245,7 +275,7 @@ impl ResolveCachedIdentity for CredentialsCache {
 
 impl std::fmt::Debug for CredentialsCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Never shows the credentials.
+        // The credentials are secret, so only the number of slots is shown.
         f.debug_struct("CredentialsCache").field("slots", &self.shared.lock().len()).finish_non_exhaustive()
     }
 }
@@ -254,7 +284,8 @@ impl std::fmt::Debug for CredentialsCache {
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
-/// The state of one resolver. It never holds the SDK's runtime components, since those hold the cache.
+/// The cache's state for one identity resolver. A slot must not store the SDK's runtime components, because they refer
+/// to the cache, and the cycle would leak both.
 #[derive(Default)]
 struct Slot {
     resolver: Option<SharedIdentityResolver>,
@@ -263,11 +294,12 @@ struct Slot {
     loading: Option<Loading>,
     /// The reason why the latest load failed, if it did.
     failure: Option<String>,
+    /// The number of consecutive loads that failed or returned expired credentials, which sets the backoff.
     failures: u32,
     /// No load starts before this time.
     not_before: Option<Instant>,
-    /// Whether DynamoDB has refused the latest credentials, and no load has started since.
-    refused: bool,
+    /// Whether DynamoDB has refused the latest credentials, and a load to replace them has yet to start.
+    has_pending_refusal: bool,
     /// When the last load started that a refusal had caused.
     asked_again: Option<Instant>,
 }
@@ -276,7 +308,7 @@ struct Slot {
 #[derive(Clone)]
 struct Loading {
     since: Instant,
-    /// Its sender is dropped when the load ends.
+    /// This channel closes when the load ends.
     ended: watch::Receiver<()>,
 }
 
@@ -285,103 +317,120 @@ struct Loading {
 #[error("{0}")]
 pub(super) struct NotSigned(String);
 
-/// What a request can be signed with.
+/// The credentials with which a request can be signed now, or why there are none.
 enum Available {
     Identity(Identity),
-    /// Nothing until this load ends.
+    /// The request must wait for this load.
     Loading(Loading),
     Nothing(NotSigned),
 }
 
 impl Slot {
-    /// Whether a load should start now. `wall`: the wall clock in milliseconds.
-    fn wants_load(&self, wall: i128, ask_again_after: Duration) -> bool {
+    /// Whether a load should start now. Here and below, `wall_now` is the wall clock's time in milliseconds.
+    fn wants_load(&self, wall_now: i128, ask_again_after: Duration) -> bool {
         let now = Instant::now();
         if self.loading.is_some() || self.not_before.is_some_and(|at| now < at) {
             return false;
         }
+
         let may_ask_again = self.asked_again.is_none_or(|at| now >= at + ask_again_after);
-        match &self.latest {
-            Some(latest) => latest.is_expired(wall) || latest.needs_refresh(wall) || (self.refused && may_ask_again),
-            None => true,
-        }
+        let Some(latest) = &self.latest else { return true };
+        latest.is_expired(wall_now) || latest.needs_refresh(wall_now) || (self.has_pending_refusal && may_ask_again)
     }
 
-    /// Notes that a load starts. Returns whether a refusal has caused it.
+    /// Notes that a load starts. Returns whether a refusal has caused the load.
     fn start_load(&mut self, ended: watch::Receiver<()>) -> bool {
         self.loading = Some(Loading { since: Instant::now(), ended });
-        let after_refusal = std::mem::take(&mut self.refused);
-        if after_refusal {
+
+        let is_after_refusal = std::mem::take(&mut self.has_pending_refusal);
+        if is_after_refusal {
             self.asked_again = Some(Instant::now());
         }
-        after_refusal
+        is_after_refusal
     }
 
     /// Stores the result of a load. Returns the reason if the load failed.
     fn finish_load(
         &mut self,
         result: Result<Identity, String>,
-        after_refusal: bool,
-        wall: i128,
+        is_after_refusal: bool,
+        wall_now: i128,
         jitter: f64,
     ) -> Option<String> {
         self.loading = None;
-        let has_valid = self.latest.as_ref().is_some_and(|latest| !latest.is_expired(wall));
-        let loaded = result.and_then(|identity| {
-            let loaded = Loaded::new(identity, wall, jitter);
-            // Expired credentials from a provider never replace valid ones.
-            if loaded.was_expired && has_valid {
-                Err("it gave credentials that have expired".to_owned())
-            } else {
-                Ok(loaded)
-            }
-        });
-        match loaded {
-            Ok(mut loaded) => {
-                let previous = self.latest.take();
-                let unchanged = previous.as_ref().is_some_and(|previous| previous.is_same_secret(&loaded));
-                if let Some(previous) = previous.filter(|_| unchanged) {
-                    loaded.since = previous.since;
-                    // The provider will replace credentials that expire. Those that do not were configured by a person.
-                    loaded.is_hopeless = loaded.expires.is_none() && (after_refusal || previous.is_hopeless);
+
+        let has_valid_credentials = self.latest.as_ref().is_some_and(|latest| !latest.is_expired(wall_now));
+        let failure = match result {
+            Ok(identity) => {
+                let loaded = Loaded::new(identity, wall_now, jitter);
+                // Expired credentials from a provider never replace valid credentials.
+                if loaded.was_expired && has_valid_credentials {
+                    "it gave credentials that have expired".to_owned()
+                } else {
+                    self.store(loaded, is_after_refusal, jitter);
+                    return None;
                 }
-                self.refused &= unchanged;
-                self.failure = None;
-                self.pause(if loaded.was_expired { self.failures.saturating_add(1) } else { 0 }, jitter);
-                self.latest = Some(loaded);
-                None
             }
-            Err(failure) => {
-                // The refused credentials must still be replaced.
-                self.refused |= after_refusal;
-                self.pause(self.failures.saturating_add(1), jitter);
-                self.failure = Some(failure.clone());
-                Some(failure)
-            }
+            Err(failure) => failure,
+        };
+
+        // If DynamoDB has refused the current credentials, they must still be replaced.
+        if is_after_refusal {
+            self.has_pending_refusal = true;
         }
+        self.back_off(self.failures.saturating_add(1), jitter);
+        self.failure = Some(failure.clone());
+        Some(failure)
     }
 
-    fn pause(&mut self, failures: u32, jitter: f64) {
+    /// Replaces the latest credentials by those of a successful load.
+    fn store(&mut self, mut loaded: Loaded, is_after_refusal: bool, jitter: f64) {
+        match self.latest.take() {
+            Some(previous) if previous.is_same_secret(&loaded) => {
+                loaded.since = previous.since;
+                // A provider will replace credentials that expire. Credentials without an expiry were configured by a
+                // person, so further loads would return them again.
+                let was_refused = is_after_refusal || previous.is_refused_for_good;
+                loaded.is_refused_for_good = was_refused && loaded.expires.is_none();
+            }
+            Some(_) | None => self.has_pending_refusal = false,
+        }
+
+        self.failure = None;
+        let failures = if loaded.was_expired { self.failures.saturating_add(1) } else { 0 };
+        self.back_off(failures, jitter);
+        self.latest = Some(loaded);
+    }
+
+    /// Sets the earliest start of the next load, for this number of consecutive failures.
+    fn back_off(&mut self, failures: u32, jitter: f64) {
         self.failures = failures;
-        let doubled = MIN_PAUSE.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1).min(16)));
-        // Jitter only lengthens the pause, so it never gets shorter than the minimum.
-        self.not_before = Some(Instant::now() + doubled.mul_f64(1.0 + jitter / 2.0).min(MAX_PAUSE));
+
+        let doublings = failures.saturating_sub(1).min(16);
+        let pause = MIN_PAUSE.saturating_mul(2_u32.saturating_pow(doublings));
+        // Jitter only lengthens the pause, so that the pause is never shorter than the minimum.
+        let pause = pause.mul_f64(1.0 + jitter / 2.0).min(MAX_PAUSE);
+        self.not_before = Some(Instant::now() + pause);
     }
 
-    /// `load_wait`: a load that has taken so long is not waited for, if there is anything else to try.
-    fn available(&self, wall: i128, load_wait: Duration) -> Available {
-        let is_slow = self.loading.as_ref().is_some_and(|loading| loading.since.elapsed() >= load_wait);
-        let has_no_better = is_slow || self.failure.is_some();
+    /// Decides with which credentials a request is signed now. If the provider fails, or its load has already taken
+    /// `load_wait`, the request tries expired credentials instead of waiting.
+    fn available(&self, wall_now: i128, load_wait: Duration) -> Available {
+        let is_load_slow = self.loading.as_ref().is_some_and(|loading| loading.since.elapsed() >= load_wait);
+        let may_try_expired = is_load_slow || self.failure.is_some();
+
         match (&self.latest, &self.loading, &self.failure) {
-            (Some(latest), _, _) if latest.is_usable(wall) => Available::Identity(latest.identity.clone()),
-            (Some(latest), _, _) if has_no_better && !latest.is_dead => Available::Identity(latest.identity.clone()),
+            (Some(latest), _, _) if latest.is_usable(wall_now) => Available::Identity(latest.identity.clone()),
+            (Some(latest), _, _) if may_try_expired && !latest.was_refused_after_expiry => {
+                Available::Identity(latest.identity.clone())
+            }
             (_, Some(loading), _) => Available::Loading(loading.clone()),
             (latest, None, Some(failure)) => {
                 let expired = if latest.is_some() { ", and what it gave before has expired" } else { "" };
                 let message = format!("the credentials provider failed: {failure}{expired}; it is asked again");
                 Available::Nothing(NotSigned(message))
             }
-            // They expired within the pause after their load. DynamoDB may still accept them.
+            // The credentials expired before the next load was allowed to start. DynamoDB may still accept them.
             (Some(latest), None, None) => Available::Identity(latest.identity.clone()),
             (None, None, None) => Available::Nothing(NotSigned("no credentials have been loaded".into())),
         }
@@ -395,85 +444,96 @@ impl Slot {
     }
 }
 
-/// How long before their expiry credentials are refreshed, but never before half of their remaining time has passed.
+/// How long before their expiry credentials are refreshed. Short-lived credentials are refreshed when half of their
+/// time has passed.
 ///
-/// Within five minutes an operator can react to a failing provider, while requests still use the old credentials.
+/// Five minutes let an operator react to a failing provider, while requests still use the old credentials.
 const REFRESH_BEFORE_EXPIRY: Duration = Duration::from_secs(300);
 
-/// The refresh interval of credentials without an expiry. It is the SDK's own: a file may have changed.
+/// The refresh interval of credentials without an expiry, which may come from a file that changes. The SDK's own cache
+/// uses the same interval.
 const REFRESH_WITHOUT_EXPIRY: Duration = Duration::from_secs(900);
 
-/// Credentials, with what is known about their use.
+/// Loaded credentials, with the time of their refresh and whether DynamoDB has refused them.
 struct Loaded {
     identity: Identity,
     /// When these credentials were loaded for the first time.
     since: Instant,
-    /// By the wall clock, in milliseconds, as providers report it.
+    /// The expiry that the provider has reported, in milliseconds of the wall clock.
     expires: Option<i128>,
-    /// Whether they had expired when they were loaded. They are used all the same: the wall clock may be wrong, so
-    /// DynamoDB decides.
+    /// Whether the credentials had already expired when they were loaded. Such credentials are used anyway, because
+    /// this machine's wall clock may be wrong.
     was_expired: bool,
-    /// Whether DynamoDB has refused them after their expiry.
-    is_dead: bool,
-    /// When to refresh them, by the wall clock, which counts suspended time.
+    was_refused_after_expiry: bool,
+    /// When to refresh the credentials, by the wall clock, which also counts the time in which the machine is
+    /// suspended.
     refresh_wall: i128,
-    /// When to refresh them, by a clock that cannot be set.
+    /// When to refresh the credentials, by the monotonic clock, in case the wall clock is set back.
     refresh_at: Instant,
-    /// Whether DynamoDB refused them, and the provider returned them again. They have no expiry, so the provider will
-    /// not replace them.
-    is_hopeless: bool,
+    /// Whether DynamoDB has refused the credentials, the provider has returned them again, and they have no expiry. The
+    /// provider will then never replace them.
+    is_refused_for_good: bool,
 }
 
 impl Loaded {
-    /// `wall`: the wall clock in milliseconds. `jitter`: a number in `0.0..1.0`, which spreads the refreshes of
-    /// replicas.
-    fn new(identity: Identity, wall: i128, jitter: f64) -> Self {
+    /// `wall_now` is the wall clock's time in milliseconds. `jitter` is a number in `0.0..1.0`, which spreads the
+    /// refreshes of replicas.
+    fn new(identity: Identity, wall_now: i128, jitter: f64) -> Self {
         let expires = identity.expiration().map(millis);
-        let left = expires.map(|expires| u64::try_from(expires - wall).unwrap_or(0)).map(Duration::from_millis);
-        let refresh_in = match left {
-            Some(left) => left.saturating_sub(REFRESH_BEFORE_EXPIRY.min(left / 2).mul_f64(1.0 - jitter / 4.0)),
-            None => REFRESH_WITHOUT_EXPIRY.mul_f64(1.0 - jitter / 4.0),
+        let time_left = expires.map(|expires| Duration::from_millis(u64::try_from(expires - wall_now).unwrap_or(0)));
+
+        let jitter_factor = 1.0 - jitter / 4.0;
+        let refresh_in = match time_left {
+            Some(time_left) => {
+                let margin = REFRESH_BEFORE_EXPIRY.min(time_left / 2).mul_f64(jitter_factor);
+                time_left.saturating_sub(margin)
+            }
+            None => REFRESH_WITHOUT_EXPIRY.mul_f64(jitter_factor),
         };
         let refresh_millis = i128::try_from(refresh_in.as_millis()).unwrap_or(i128::MAX);
+        // An expiry in the far future may overflow an `Instant`.
+        let refresh_at =
+            Instant::now().checked_add(refresh_in).unwrap_or_else(|| Instant::now() + REFRESH_WITHOUT_EXPIRY);
+
         Self {
-            was_expired: left.is_some_and(|left| left.is_zero()),
-            refresh_wall: wall.saturating_add(refresh_millis),
-            // An expiry may be too far away for the clock.
-            refresh_at: Instant::now()
-                .checked_add(refresh_in)
-                .unwrap_or_else(|| Instant::now() + REFRESH_WITHOUT_EXPIRY),
+            was_expired: time_left.is_some_and(|time_left| time_left.is_zero()),
+            refresh_wall: wall_now.saturating_add(refresh_millis),
+            refresh_at,
             since: Instant::now(),
-            is_hopeless: false,
-            is_dead: false,
+            is_refused_for_good: false,
+            was_refused_after_expiry: false,
             identity,
             expires,
         }
     }
 
-    fn is_expired(&self, wall: i128) -> bool {
-        self.expires.is_some_and(|expires| expires <= wall)
+    fn is_expired(&self, wall_now: i128) -> bool {
+        self.expires.is_some_and(|expires| expires <= wall_now)
     }
 
-    fn is_usable(&self, wall: i128) -> bool {
-        self.was_expired || !self.is_expired(wall)
+    fn is_usable(&self, wall_now: i128) -> bool {
+        self.was_expired || !self.is_expired(wall_now)
     }
 
-    fn needs_refresh(&self, wall: i128) -> bool {
-        wall >= self.refresh_wall || Instant::now() >= self.refresh_at
+    fn needs_refresh(&self, wall_now: i128) -> bool {
+        wall_now >= self.refresh_wall || Instant::now() >= self.refresh_at
     }
 
-    /// Whether both are the same secret. `false` for identities that are no AWS credentials.
+    /// Whether `other` has the same access key, secret key and session token. `false` if either identity is not a set
+    /// of AWS credentials.
     fn is_same_secret(&self, other: &Self) -> bool {
         let parts = |identity: &Identity| {
             let credentials = identity.data::<Credentials>()?;
-            let (key, secret) = (credentials.access_key_id(), credentials.secret_access_key());
-            Some((key.to_owned(), secret.to_owned(), credentials.session_token().map(str::to_owned)))
+            let key = credentials.access_key_id().to_owned();
+            let secret = credentials.secret_access_key().to_owned();
+            let session_token = credentials.session_token().map(str::to_owned);
+            Some((key, secret, session_token))
         };
         parts(&self.identity).is_some_and(|own| Some(own) == parts(&other.identity))
     }
 }
 
-/// A time of the wall clock, in milliseconds.
+/// Converts a time of the wall clock to milliseconds since 1970.
 fn millis(time: impl Into<DateTime>) -> i128 {
     time.into().as_nanos() / 1_000_000
 }

@@ -10,22 +10,26 @@ use aws_smithy_types::date_time::Format;
 use crate::clock::Clock;
 use crate::protocol::TableTime;
 
-/// The origin before the first response with a time.
-const UNKNOWN: i64 = i64::MIN;
-/// For so many milliseconds after a timed request, others are not timed. That saves a busy client processor time.
-const UNTIMED: i64 = 250;
+/// The value of [`HostInfo::origin`] until a response has reported a time. An atomic cannot hold an `Option`.
+const UNKNOWN_ORIGIN: i64 = i64::MIN;
+/// The shortest time between two timed requests, in milliseconds. Timing every request would cost a busy client
+/// processor time.
+const TIMING_INTERVAL_MILLIS: i64 = 250;
 
-/// Shared by the client and its interceptor.
+/// The [`HostInfo`] that a store shares with its SDK interceptor, which updates it.
 pub(crate) type Host = Arc<HostInfo>;
 
-/// The atomics are relaxed, because no other memory depends on them.
+/// The name of the store's host, and an estimate of its time of day.
+///
+/// The estimate comes from *timed* requests, whose send and receipt are compared with the `Date` header of the
+/// response. The atomics use relaxed ordering, because no other memory depends on them.
 #[derive(Debug)]
 pub(crate) struct HostInfo {
     name: OnceLock<String>,
     clock: Clock,
-    /// [`TableTime::origin`].
+    /// The [`TableTime::origin`] of the estimate, or [`UNKNOWN_ORIGIN`].
     origin: AtomicI64,
-    /// From when requests are timed again.
+    /// The earliest time at which another request is timed, in milliseconds of the monotonic clock.
     next_timing: AtomicI64,
     /// `false` while the host's responses have no time, as those of the embedded engine. Then no request is timed.
     reports_time: AtomicBool,
@@ -36,26 +40,26 @@ impl HostInfo {
         Arc::new(Self {
             name: OnceLock::new(),
             clock,
-            origin: AtomicI64::new(UNKNOWN),
+            origin: AtomicI64::new(UNKNOWN_ORIGIN),
             next_timing: AtomicI64::new(0),
             reports_time: AtomicBool::new(true),
         })
     }
 
-    /// Known once a request was sent. Error messages name it.
+    /// The host's name, for error messages. `None` until a request was sent.
     pub(in crate::store) fn name(&self) -> Option<&str> {
         self.name.get().map(String::as_str)
     }
 
-    /// A request is sent to this URI.
-    pub(super) fn asked(&self, uri: &str) {
+    /// Takes the host's name from the URI of the first request.
+    pub(super) fn on_request(&self, uri: &str) {
         self.name.get_or_init(|| {
             let rest = uri.split_once("://").map_or(uri, |(_, rest)| rest);
             rest.split(['/', '?']).next().unwrap_or_default().to_owned()
         });
     }
 
-    /// The time of a request that is sent now, if it is to be timed.
+    /// Returns the current monotonic time in milliseconds, if a request that is sent now should be timed.
     pub(super) fn start_timing(&self) -> Option<i64> {
         if !self.reports_time.load(Ordering::Relaxed) {
             return None;
@@ -70,29 +74,32 @@ impl HostInfo {
         self.reports_time.store(reports_time, Ordering::Relaxed);
     }
 
-    /// A timed request has just got a response, with this `Date` header.
-    pub(super) fn answered(&self, sent: i64, date: &str) {
+    /// Updates the estimate of the host's time from the `Date` header of a response that has just arrived. `sent` is
+    /// the time that [`start_timing`](Self::start_timing) has returned for the request.
+    pub(super) fn on_timed_response(&self, sent: i64, date: &str) {
         if let Ok(date) = DateTime::from_str(date, Format::HttpDate) {
             let time = TableTime::after_response(self.time(), sent, date.secs(), self.clock.reading());
             self.origin.store(time.origin, Ordering::Relaxed);
         }
-        self.next_timing.store(sent.saturating_add(UNTIMED), Ordering::Relaxed);
+        self.next_timing.store(sent.saturating_add(TIMING_INTERVAL_MILLIS), Ordering::Relaxed);
     }
 
-    /// `None` until a response has reported a time. The embedded engine reports none.
+    /// The estimate of the host's time. `None` until a response has reported a time, which the embedded engine never
+    /// does.
     pub(crate) fn time(&self) -> Option<TableTime> {
         match self.origin.load(Ordering::Relaxed) {
-            UNKNOWN => None,
+            UNKNOWN_ORIGIN => None,
             origin => Some(TableTime { origin }),
         }
     }
 
-    /// By how many milliseconds the wall clock of this machine is ahead if it is wrong, and 0 if it is right.
+    /// By how many milliseconds this machine's wall clock is ahead of the host's time: negative if it is behind, and 0
+    /// if the difference is within the tolerance. `None` while the host's time is unknown.
     pub(crate) fn clock_ahead(&self) -> Option<i64> {
         Some(self.time()?.ahead(self.clock.reading()))
     }
 
-    /// A reading of the wall clock, corrected by the host's time if the wall clock is wrong.
+    /// Corrects a reading of this machine's wall clock by the host's time, if the wall clock is wrong.
     pub(in crate::store) fn corrected(&self, wall: Duration) -> Duration {
         match self.clock_ahead().unwrap_or(0) {
             0 => wall,

@@ -44,10 +44,10 @@ impl Op {
     }
 }
 
-/// The operation that sends a write.
+/// The DynamoDB operation by which a write of this kind is sent.
 pub(in crate::store) fn op_of(kind: WriteKind, fields: &RecordFields) -> Op {
     if kind == WriteKind::Release && fields.delete_on_release { Op::DeleteItem } else { Op::UpdateItem }
 }
 
-/// Called for every answered operation, with the capacity units that it used.
+/// A callback that receives the capacity units of each operation that DynamoDB has responded to.
 pub(crate) type CapacityMeter = Arc<dyn Fn(Op, f64) + Send + Sync>;

@@ -1,4 +1,6 @@
-//! Executes what [`Sockets`] decides: a request waits for its permit, and is dropped if another one gets its socket.
+//! Limits how many attempts are in flight. The state machine [`Sockets`] decides which attempts may be sent, and this
+//! module wakes their tasks. An attempt waits for its [`Permit`], and is dropped if a more urgent attempt gets its
+//! socket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +12,11 @@ use tokio::time::Instant;
 
 use crate::protocol::{Moment, ResendSchedule, Socket, SocketLimits, SocketState, Sockets, Urgency};
 
-/// The sockets of one client, for one kind of requests.
+/// Issues the permits of one client for one class of requests: the requests for held leases, or all other requests.
 #[derive(Debug)]
 pub(super) struct Permits {
-    /// Moments count from here, by the timers of the runtime. No lease is judged by them.
+    /// The zero of the [`Moment`]s in this module. They use the runtime's clock, which may stop in a suspend, so they
+    /// must not be compared with the deadlines of leases.
     origin: Instant,
     state: Mutex<State>,
 }
@@ -21,10 +24,12 @@ pub(super) struct Permits {
 #[derive(Debug)]
 struct State {
     sockets: Sockets,
+    /// The tasks that wait for the state of their socket to change.
     wakers: BTreeMap<Socket, Waker>,
 }
 
-/// The right to send one attempt, or a place in the queue for it. Dropping it passes the socket on.
+/// The right to send one attempt, or a place in the queue for that right. Dropping the permit passes its socket on to a
+/// waiting request.
 #[derive(Debug)]
 pub(crate) struct Permit {
     permits: Arc<Permits>,
@@ -51,11 +56,17 @@ impl Permits {
         Permit { permits: Arc::clone(self), socket, urgency }
     }
 
-    /// Only tasks of this crate are woken, so no user code runs under the lock.
+    /// Runs `input` on the locked state, and wakes the tasks whose sockets have changed. Waking them under the lock is
+    /// safe, because they are tasks of this crate, so no user code runs.
     fn input<T>(&self, input: impl FnOnce(&mut State, Moment) -> T) -> T {
         let state = &mut *self.state.lock();
         let result = input(state, self.now());
-        state.sockets.changed().filter_map(|socket| state.wakers.remove(&socket)).for_each(Waker::wake);
+
+        for socket in state.sockets.changed() {
+            if let Some(waker) = state.wakers.remove(&socket) {
+                waker.wake();
+            }
+        }
         result
     }
 }
@@ -71,15 +82,16 @@ impl Permit {
 
     /// Waits until the attempt may be sent. Cancel safe.
     pub(crate) fn granted(&self) -> impl Future<Output = ()> + Send {
-        self.leaves(SocketState::Waiting)
+        self.state_changes_from(SocketState::Waiting)
     }
 
-    /// Waits until the socket is taken away. Cancel safe.
+    /// Waits until the socket is taken away and given to another attempt. Cancel safe.
     pub(super) fn revoked(&self) -> impl Future<Output = ()> + Send {
-        self.leaves(SocketState::Open)
+        self.state_changes_from(SocketState::Open)
     }
 
-    fn leaves(&self, current: SocketState) -> impl Future<Output = ()> + Send {
+    /// Waits until the socket's state is no longer `current`.
+    fn state_changes_from(&self, current: SocketState) -> impl Future<Output = ()> + Send {
         std::future::poll_fn(move |context| {
             let mut state = self.permits.state.lock();
             if state.sockets.state(self.socket) != current {
@@ -90,22 +102,27 @@ impl Permit {
         })
     }
 
-    /// The plan for further attempts, if the first one is `sent` then.
-    pub(super) fn resends(&self, sent: Moment, period: Duration) -> ResendSchedule {
+    /// The schedule of resends for this permit's request, whose first attempt is sent at `sent`.
+    pub(super) fn resend_schedule(&self, sent: Moment, period: Duration) -> ResendSchedule {
         let state = self.permits.state.lock();
         ResendSchedule::new(self.urgency, sent, self.socket.lease_ends(), period, state.sockets.delays())
     }
 
-    /// Asks for the permit of a further attempt at the same request.
-    pub(super) fn further(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
-        let (permits, first, urgency) = (Arc::clone(&self.permits), self.socket, self.urgency);
+    /// Returns a function that asks for a permit to resend this permit's request. That function returns `None` if there
+    /// is no room for a resend, and can be called after this permit has moved into its attempt.
+    pub(super) fn resend_permits(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let permits = Arc::clone(&self.permits);
+        let first = self.socket;
+        let urgency = self.urgency;
+
         move || {
             let socket = permits.input(|state, now| state.sockets.request_further(first, now))?;
             Some(Self { permits: Arc::clone(&permits), socket, urgency })
         }
     }
 
-    pub(super) fn answered(&self) {
+    /// Reports that the attempt has got a response, so that [`Sockets`] records its latency.
+    pub(super) fn on_response(&self) {
         self.permits.input(|state, now| state.sockets.on_response(self.socket, now));
     }
 }

@@ -1,8 +1,8 @@
-//! Checks that a response comes from DynamoDB and shows what it should (R5: without proof, a write has no known
-//! result).
+//! Checks that a response comes from DynamoDB, and that it proves the write (R5: without proof, the result of a write
+//! is unknown).
 //!
-//! A proxy, a captive portal or another service may answer every request with `{}` and the status 200. The SDK reads
-//! that as an applied write, or as a record that does not exist.
+//! A proxy, a captive portal or another service may respond to every request with `{}` and the status 200. The SDK
+//! reads that as an applied write, or as a record that does not exist.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -33,25 +33,26 @@ pub(in crate::store) fn invalid_response(op: Op, table: &str) -> Error {
     Error::new(ErrorKind::Unavailable, message)
 }
 
-/// R5: a write was applied only if the response shows the version that was written. An operator's write without a new
-/// version must show the item.
-pub(in crate::store) fn shows_write(attributes: Option<&Item>, version: Option<&AttributeValue>) -> bool {
-    match (attributes, version) {
+/// Whether the `attributes` in a successful response prove that the write was applied (R5). They must contain the
+/// write's new version. If the write sets no version, as some writes of operators, any attributes are proof.
+pub(in crate::store) fn shows_write(attributes: Option<&Item>, new_version: Option<&AttributeValue>) -> bool {
+    match (attributes, new_version) {
         (Some(attributes), Some(version)) => attributes.get(attribute::VERSION) == Some(version),
         (attributes, None) => attributes.is_some(),
         (None, Some(_)) => false,
     }
 }
 
-/// Whether this store reports the capacity that a read used, as DynamoDB does. Some emulators never report it; a store
-/// that has reported it once always does.
+/// Whether the server has ever reported the capacity that a read used. DynamoDB reports it for every read, and some
+/// emulators never do. So after the first report, a response without the capacity comes from another server.
 #[derive(Debug, Default)]
 pub(in crate::store) struct ReportsCapacity(AtomicBool);
 
 impl ReportsCapacity {
-    /// Whether a read with this capacity may return no item: `false` if the store should have reported the capacity.
+    /// Whether a read whose response has this `capacity` may report that there is no item. That is not so if the
+    /// capacity is missing, although an earlier response had one. Also remembers that a capacity was reported.
     pub(in crate::store) fn allows_absence(&self, capacity: Option<&ConsumedCapacity>) -> bool {
-        // Relaxed: no other memory depends on this flag.
+        // Relaxed ordering is enough, because no other memory depends on this flag.
         if capacity.is_some() {
             self.0.store(true, Ordering::Relaxed);
             return true;
@@ -60,13 +61,14 @@ impl ReportsCapacity {
     }
 }
 
-/// The longest response that is read (R11), since the SDK holds all of it in memory.
+/// The most bytes of a response that are read (R11), since the SDK holds the whole response in memory.
 ///
-/// A page of DynamoDB has 1 MB of items, and an item has at most 400 KB. JSON makes that up to eight times as long, for
-/// a list of booleans. A longer response does not come from DynamoDB.
-const MAX_ANSWER: usize = 16 * 1024 * 1024;
+/// A page of DynamoDB has 1 MB of items, and an item has at most 400 KB. In the worst case, a list of booleans, the
+/// JSON is eight times as long as the items. A longer response does not come from DynamoDB.
+const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
-/// An interceptor that refuses successful responses of other servers, and reports refused credentials to their cache.
+/// An SDK interceptor that limits the size of responses, and rejects successful responses that are not from DynamoDB.
+/// It also reports refused credentials to their cache, and the server's name and time to [`Host`].
 #[derive(Debug)]
 pub(super) struct ResponseCheck {
     pub(super) credentials: Option<CredentialsCache>,
@@ -75,9 +77,9 @@ pub(super) struct ResponseCheck {
 
 /// When an attempt was sent, in milliseconds of the monotonic clock.
 #[derive(Debug)]
-struct Sent(i64);
+struct SentAtMillis(i64);
 
-impl Storable for Sent {
+impl Storable for SentAtMillis {
     type Storer = StoreReplace<Self>;
 }
 
@@ -92,9 +94,9 @@ impl Intercept for ResponseCheck {
         _: &RuntimeComponents,
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        self.host.asked(context.request().uri());
+        self.host.on_request(context.request().uri());
         if let Some(now) = self.host.start_timing() {
-            state.interceptor_state().store_put(Sent(now));
+            state.interceptor_state().store_put(SentAtMillis(now));
         }
         Ok(())
     }
@@ -106,22 +108,25 @@ impl Intercept for ResponseCheck {
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let response = context.response_mut();
+
         if let Some(date) = response.headers().get("date") {
             self.host.set_reports_time(true);
-            if let Some(Sent(sent)) = state.interceptor_state().load::<Sent>() {
-                self.host.answered(*sent, date);
+            if let Some(SentAtMillis(sent)) = state.interceptor_state().load::<SentAtMillis>() {
+                self.host.on_timed_response(*sent, date);
             }
         } else if response.status().is_success() {
             // Only a success counts, because a proxy's error must not keep the next request from being timed.
             self.host.set_reports_time(false);
         }
+
         let limit = match response.body().content_length() {
-            Some(length) if length <= MAX_ANSWER as u64 => return Ok(()),
+            Some(length) if length <= MAX_RESPONSE_BYTES as u64 => return Ok(()),
             // A body whose announced length is above the limit is not read at all.
             Some(_) => 0,
-            None => MAX_ANSWER,
+            None => MAX_RESPONSE_BYTES,
         };
-        *response.body_mut() = SdkBody::from_body_1_x(Limited::new(response.take_body(), limit));
+        let body = response.take_body();
+        *response.body_mut() = SdkBody::from_body_1_x(Limited::new(body, limit));
         Ok(())
     }
 
@@ -132,16 +137,18 @@ impl Intercept for ResponseCheck {
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let body = || context.response().body().bytes();
+
         match (context.output_or_error(), &self.credentials) {
             (Ok(_), _) if !body().is_some_and(is_dynamodb_output) => {
                 return Err("a successful HTTP response without a DynamoDB result".into());
             }
             (Err(_), Some(credentials)) if body().is_some_and(|body| has_code(body, &REFUSED_CREDENTIALS)) => {
-                credentials.refused(components)?;
+                credentials.on_refusal(components)?;
             }
             (Err(_), Some(credentials)) if body().is_some_and(|body| has_code(body, &WRONG_SIGNATURE)) => {
-                // The cause may also be a wrong clock, which the error of this request mentions.
-                let _ = credentials.refused(components);
+                // The cause may also be a wrong clock. So the request keeps its own error, which mentions the clock,
+                // even if the provider has no other credentials.
+                let _ = credentials.on_refusal(components);
             }
             _ => {}
         }
@@ -149,7 +156,8 @@ impl Intercept for ResponseCheck {
     }
 }
 
-/// The members of responses to our requests, by the API reference of DynamoDB. It may add others at any time.
+/// The top-level JSON members that DynamoDB's API reference lists for the responses to our requests. DynamoDB may add
+/// other members at any time.
 const MEMBERS: [&str; 11] = [
     "Item",
     "Items",
@@ -166,22 +174,23 @@ const MEMBERS: [&str; 11] = [
 
 /// Whether DynamoDB may have sent this body with the status 200: an empty object, or one with a known member.
 fn is_dynamodb_output(body: &[u8]) -> bool {
-    let Some(rest) = body.trim_ascii().strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
-    let Some(name) = rest.strip_prefix(b"\"") else { return rest == b"}" };
-    let is_first = |member: &&str| name.strip_prefix(member.as_bytes()).is_some_and(|after| after.starts_with(b"\""));
-    // The usual response needs no parser, and no allocation.
-    MEMBERS.iter().any(is_first) || has_known_member(body)
+    let Some(after_brace) = body.trim_ascii().strip_prefix(b"{") else { return false };
+    let after_brace = after_brace.trim_ascii_start();
+    let Some(after_quote) = after_brace.strip_prefix(b"\"") else { return after_brace == b"}" };
+
+    // A response usually begins with a known member, which can be recognised without a parser or an allocation.
+    let is_first_member =
+        |member: &&str| after_quote.strip_prefix(member.as_bytes()).is_some_and(|rest| rest.starts_with(b"\""));
+    MEMBERS.iter().any(is_first_member) || has_known_member(body)
 }
 
 fn has_known_member(object: &[u8]) -> bool {
-    let mut tokens = json_token_iter(object).skip(1);
-    while let Some(Ok(Token::ObjectKey { key, .. })) = tokens.next() {
+    let mut json_tokens = json_token_iter(object).skip(1);
+    while let Some(Ok(Token::ObjectKey { key, .. })) = json_tokens.next() {
         if MEMBERS.contains(&key.as_escaped_str()) {
             return true;
         }
-        if skip_value(&mut tokens).is_err() {
-            break;
-        }
+        let Ok(()) = skip_value(&mut json_tokens) else { break };
     }
     false
 }
@@ -189,7 +198,7 @@ fn has_known_member(object: &[u8]) -> bool {
 /// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
 const REFUSED_CREDENTIALS: [&str; 3] = ["ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
 
-/// The error codes for a wrong signature. Its cause is a wrong clock, or a secret that was read during its rotation.
+/// The error codes for a wrong signature. The cause is a wrong clock, or a secret that was read during its rotation.
 const WRONG_SIGNATURE: [&str; 2] = ["InvalidSignatureException", "SignatureDoesNotMatch"];
 
 /// Whether an error has one of these codes. A false match only causes an extra request to the credentials provider.
@@ -203,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_pages_are_not_accepted_as_answers() {
+    fn error_pages_are_not_accepted_as_responses() {
         for body in [r#"{}"#, " {\r\n} ", r#"{"Item":{"__type":{"S":"x"}}}"#, r#"{ "ConsumedCapacity": {} }"#] {
             assert!(is_dynamodb_output(body.as_bytes()), "{body}");
         }
