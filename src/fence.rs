@@ -75,9 +75,11 @@ use crate::error::{Error, ErrorKind};
 #[derive(Debug, Clone)]
 pub struct Fence {
     number: u64,
-    /// `None` without a fence record. Built when the term began, so that a fence keeps no client alive.
+    /// The check of the fence record, or `None` without a fence record. The check is built when the term begins, so
+    /// that a `Fence` needs no reference to the lock client, which would keep the client alive.
     check: Option<Arc<ConditionCheckBuilder>>,
-    /// A transaction has found that the fence record lost the token.
+    /// Whether a transaction has found that the fence record no longer has this fencing token, although no newer term
+    /// has replaced it.
     lost: Arc<AtomicBool>,
 }
 
@@ -93,8 +95,8 @@ impl Fence {
         self.lost.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_lost(&self, lost: bool) {
-        self.lost.store(lost, Ordering::Relaxed);
+    pub(crate) fn set_lost(&self, is_lost: bool) {
+        self.lost.store(is_lost, Ordering::Relaxed);
     }
 
     /// The fencing token, the same as [`Leadership::fencing_token`](crate::Leadership::fencing_token): for resources
@@ -209,14 +211,15 @@ impl Fence {
     /// [`ErrorKind::FencingUnavailable`] unless the lock client was built with
     /// [`FencingTokens::FenceRecord`](crate::FencingTokens::FenceRecord).
     pub fn condition_check(&self) -> Result<ConditionCheck, Error> {
-        let check = self.check.as_ref().ok_or_else(|| {
-            Error::new(
+        let Some(check) = &self.check else {
+            return Err(Error::new(
                 ErrorKind::FencingUnavailable,
                 "there is no fence record to check in a transaction: build the lock client with \
                  fencing_tokens(FencingTokens::FenceRecord), in all processes of the election, or use condition() on \
                  each item. For a shard, use the fence of its checkpoint",
-            )
-        })?;
+            ));
+        };
+
         ConditionCheckBuilder::clone(check).build().map_err(|error| {
             Error::new(ErrorKind::InvalidInput, "the check of the fence record can't be made").with_source(error)
         })

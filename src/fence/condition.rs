@@ -99,62 +99,69 @@ impl FenceCondition {
     pub fn apply_to<W: FencedWrite>(&self, write: W) -> Result<W, Error> {
         let mut parts = write.parts(&self.attribute);
         self.check(&parts)?;
-        // Separate placeholders for the condition and the change: if a later expression replaces ours, DynamoDB finds
-        // them unused.
-        let number = AttributeValue::N(self.number.to_string());
-        let (name, value) = self.placeholders(&mut parts, "electorFence", &number);
-        let fence = format!("attribute_not_exists({name}) OR {name} <= {value}");
-        parts.condition = Some(and(parts.condition.as_deref(), &fence));
+
+        // The condition and the assignment get separate placeholders. If the user later replaces either expression,
+        // DynamoDB then finds unused placeholders and rejects the write, instead of applying it without the fence.
+        let fencing_token = AttributeValue::N(self.number.to_string());
+        let (name, value) = self.define_placeholders(&mut parts, "electorFence", &fencing_token);
+        let fence_condition = format!("attribute_not_exists({name}) OR {name} <= {value}");
+        parts.condition = Some(and(parts.condition.as_deref(), &fence_condition));
+
         if W::PUTS {
-            parts.item = Some((self.attribute.clone(), number));
+            parts.added_attribute = Some((self.attribute.clone(), fencing_token));
         } else {
-            let (name, value) = self.placeholders(&mut parts, "electorFenceSet", &number);
+            let (name, value) = self.define_placeholders(&mut parts, "electorFenceSet", &fencing_token);
             parts.update = Some(and_set(parts.update.as_deref(), &format!("{name} = {value}")));
         }
+
         Ok(write.with(parts))
     }
 
+    /// Rejects a write that cannot be fenced, for one of the reasons that [`apply_to`](Self::apply_to) lists.
     fn check(&self, parts: &Parts) -> Result<(), Error> {
         let name = &self.attribute;
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidInput, message));
+
         if name.is_empty() {
             return invalid("the fence's attribute has no name: give attribute(…) one, or leave it out".into());
         }
-        if let Some(legacy) = parts.legacy {
+
+        if let Some(legacy) = parts.legacy_parameter {
             return invalid(format!(
                 "the write uses the legacy parameter {legacy}, which can't be combined with an expression: write it \
                  as an expression"
             ));
         }
-        let changes = parts.update.as_deref().map_or(vec![], |update| Clauses::of(update).targets);
-        let changes_attribute = changes.iter().any(|target| *target == name || parts.names.get(*target) == Some(name));
+
+        let targets = parts.update.as_deref().map_or(vec![], |update| Clauses::of(update).targets);
+        let is_fence_attribute = |target: &&str| *target == name || parts.attribute_names.get(*target) == Some(name);
+        let changes_attribute = targets.iter().any(is_fence_attribute);
         if parts.has_attribute || changes_attribute {
             return invalid(format!(
                 "the write has the attribute {name:?} already: leave it to the fence, or give attribute(…) another name"
             ));
         }
+
         if parts.condition.as_deref().is_some_and(|condition| !is_balanced(condition)) {
             return invalid("the parentheses of the write's condition don't match: close them".into());
         }
         Ok(())
     }
 
-    /// Defines placeholders for the name and the value that the request does not use yet.
-    fn placeholders(&self, parts: &mut Parts, base: &str, number: &AttributeValue) -> (String, String) {
-        let texts = [parts.update.as_deref(), parts.condition.as_deref()];
-        let is_written = |placeholder: &str| texts.iter().flatten().any(|text| text.contains(placeholder));
-        let mut suffixed = base.to_owned();
-        for count in 2.. {
-            let (name, value) = (format!("#{suffixed}"), format!(":{suffixed}"));
-            let is_defined = parts.names.contains_key(&name) || parts.values.contains_key(&value);
-            if !(is_defined || is_written(&name) || is_written(&value)) {
-                break;
-            }
-            suffixed = format!("{base}{count}");
+    /// Defines placeholders for the fence's attribute and for `fencing_token`, and returns them. They are `#base` and
+    /// `:base`, with a number appended if the request already uses either of these.
+    fn define_placeholders(&self, parts: &mut Parts, base: &str, fencing_token: &AttributeValue) -> (String, String) {
+        let mut name = format!("#{base}");
+        let mut value = format!(":{base}");
+        let mut suffix = 2;
+        while parts.uses_placeholder(&name) || parts.uses_placeholder(&value) {
+            name = format!("#{base}{suffix}");
+            value = format!(":{base}{suffix}");
+            suffix += 1;
         }
-        let (name, value) = (format!("#{suffixed}"), format!(":{suffixed}"));
-        parts.names.insert(name.clone(), self.attribute.clone());
-        parts.values.insert(value.clone(), number.clone());
+
+        parts.attribute_names.insert(name.clone(), self.attribute.clone());
+        parts.values.insert(value.clone(), fencing_token.clone());
         (name, value)
     }
 }
@@ -165,78 +172,99 @@ pub trait FencedWrite: Sealed {}
 
 impl<W: Sealed> FencedWrite for W {}
 
-/// The parts of a write that are checked and changed.
+/// The parts of a user's write that a [`FenceCondition`] checks or changes.
 #[derive(Debug, Default)]
 pub struct Parts {
-    legacy: Option<&'static str>,
-    /// The key, or the item that is put, has the fence's attribute.
+    /// The name of a legacy parameter, such as `Expected`, if the write uses one.
+    legacy_parameter: Option<&'static str>,
+    /// Whether the key of an update, or the item of a put, already has the fence's attribute.
     has_attribute: bool,
     update: Option<String>,
     condition: Option<String>,
-    names: HashMap<String, String>,
+    attribute_names: HashMap<String, String>,
     values: HashMap<String, AttributeValue>,
-    /// An attribute to be added to the item that is put.
-    item: Option<(String, AttributeValue)>,
+    /// The attribute that the fence adds to the item of a put.
+    added_attribute: Option<(String, AttributeValue)>,
 }
 
+impl Parts {
+    /// Whether the write defines this placeholder, or has it in an expression and may define it later.
+    fn uses_placeholder(&self, placeholder: &str) -> bool {
+        let is_defined = if placeholder.starts_with('#') {
+            self.attribute_names.contains_key(placeholder)
+        } else {
+            self.values.contains_key(placeholder)
+        };
+        let expressions = [self.update.as_deref(), self.condition.as_deref()];
+        is_defined || expressions.iter().flatten().any(|expression| expression.contains(placeholder))
+    }
+}
+
+/// Gives uniform access to the SDK's builders of updates and puts. Users cannot name this trait, so they cannot
+/// implement [`FencedWrite`].
 pub trait Sealed: Sized {
+    /// Whether the write is a put, which has an item instead of an update expression.
     const PUTS: bool;
+
+    /// Copies the parts out of the write. `attribute` is the name of the fence's attribute.
     fn parts(&self, attribute: &str) -> Parts;
+
+    /// Stores the changed parts in the write.
     fn with(self, parts: Parts) -> Self;
 }
 
-macro_rules! updates {
+macro_rules! impl_for_update {
     ($builder:ty, $legacy:expr) => {
         impl Sealed for $builder {
             const PUTS: bool = false;
 
             fn parts(&self, attribute: &str) -> Parts {
                 Parts {
-                    legacy: $legacy(self),
+                    legacy_parameter: $legacy(self),
                     has_attribute: self.get_key().as_ref().is_some_and(|key| key.contains_key(attribute)),
                     update: self.get_update_expression().clone(),
                     condition: self.get_condition_expression().clone(),
-                    names: self.get_expression_attribute_names().clone().unwrap_or_default(),
+                    attribute_names: self.get_expression_attribute_names().clone().unwrap_or_default(),
                     values: self.get_expression_attribute_values().clone().unwrap_or_default(),
-                    item: None,
+                    added_attribute: None,
                 }
             }
 
             fn with(self, parts: Parts) -> Self {
                 self.set_update_expression(parts.update)
                     .set_condition_expression(parts.condition)
-                    .set_expression_attribute_names(Some(parts.names))
+                    .set_expression_attribute_names(Some(parts.attribute_names))
                     .set_expression_attribute_values(Some(parts.values))
             }
         }
     };
 }
 
-macro_rules! puts {
+macro_rules! impl_for_put {
     ($builder:ty, $legacy:expr) => {
         impl Sealed for $builder {
             const PUTS: bool = true;
 
             fn parts(&self, attribute: &str) -> Parts {
                 Parts {
-                    legacy: $legacy(self),
+                    legacy_parameter: $legacy(self),
                     has_attribute: self.get_item().as_ref().is_some_and(|item| item.contains_key(attribute)),
                     update: None,
                     condition: self.get_condition_expression().clone(),
-                    names: self.get_expression_attribute_names().clone().unwrap_or_default(),
+                    attribute_names: self.get_expression_attribute_names().clone().unwrap_or_default(),
                     values: self.get_expression_attribute_values().clone().unwrap_or_default(),
-                    item: None,
+                    added_attribute: None,
                 }
             }
 
             fn with(self, parts: Parts) -> Self {
-                let this = self
+                let put = self
                     .set_condition_expression(parts.condition)
-                    .set_expression_attribute_names(Some(parts.names))
+                    .set_expression_attribute_names(Some(parts.attribute_names))
                     .set_expression_attribute_values(Some(parts.values));
-                match parts.item {
-                    Some((name, value)) => this.item(name, value),
-                    None => this,
+                match parts.added_attribute {
+                    Some((name, value)) => put.item(name, value),
+                    None => put,
                 }
             }
         }
@@ -245,20 +273,21 @@ macro_rules! puts {
 
 /// The name of the first parameter that is set.
 fn first_set<const N: usize>(parameters: [(&'static str, bool); N]) -> Option<&'static str> {
-    parameters.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
+    let (name, _) = parameters.into_iter().find(|(_, is_set)| *is_set)?;
+    Some(name)
 }
 
-updates!(UpdateItemFluentBuilder, |write: &UpdateItemFluentBuilder| first_set([
+impl_for_update!(UpdateItemFluentBuilder, |write: &UpdateItemFluentBuilder| first_set([
     ("Expected", write.get_expected().is_some()),
     ("AttributeUpdates", write.get_attribute_updates().is_some()),
     ("ConditionalOperator", write.get_conditional_operator().is_some()),
 ]));
-puts!(PutItemFluentBuilder, |write: &PutItemFluentBuilder| first_set([
+impl_for_put!(PutItemFluentBuilder, |write: &PutItemFluentBuilder| first_set([
     ("Expected", write.get_expected().is_some()),
     ("ConditionalOperator", write.get_conditional_operator().is_some()),
 ]));
-updates!(UpdateBuilder, |_| None);
-puts!(PutBuilder, |_| None);
+impl_for_update!(UpdateBuilder, |_| None);
+impl_for_put!(PutBuilder, |_| None);
 
 #[cfg(test)]
 mod tests;

@@ -69,24 +69,26 @@ pub trait FencedRequest: FencedWrite + Send + Sent {}
 
 impl<W: FencedWrite + Send + Sent> FencedRequest for W {}
 
-/// How such a write is sent.
+/// Sends a [`FencedRequest`]. Users cannot name this trait, so they cannot implement `FencedRequest`.
 pub trait Sent {
     type Output: Send;
 
-    /// Returns the item as it is stored if the condition does not hold.
+    /// Sends the write. If its condition does not hold, the inner `Err` has the stored item.
     fn send_once(self) -> impl Future<Output = Result<Result<Self::Output, Option<Item>>, Error>> + Send;
 }
 
 type Item = HashMap<String, AttributeValue>;
 
-macro_rules! sent {
+macro_rules! impl_sent {
     ($builder:ty, $error:ident, $output:ty, $name:literal) => {
         impl Sent for $builder {
             type Output = $output;
 
             async fn send_once(self) -> Result<Result<$output, Option<Item>>, Error> {
-                let show = ReturnValuesOnConditionCheckFailure::AllOld;
-                let request = self.return_values_on_condition_check_failure(show);
+                // The stored item shows whether the fence or the user's own condition has refused the write.
+                let request =
+                    self.return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld);
+
                 match request.customize().config_override(retry_on_conflict()).send().await {
                     Ok(output) => Ok(Ok(output)),
                     Err(error) => match error.as_service_error() {
@@ -99,8 +101,8 @@ macro_rules! sent {
     };
 }
 
-sent!(UpdateItemFluentBuilder, UpdateItemError, UpdateItemOutput, "UpdateItem");
-sent!(PutItemFluentBuilder, PutItemError, PutItemOutput, "PutItem");
+impl_sent!(UpdateItemFluentBuilder, UpdateItemError, UpdateItemOutput, "UpdateItem");
+impl_sent!(PutItemFluentBuilder, PutItemError, PutItemOutput, "PutItem");
 
 impl FenceCondition {
     /// [Guards](Self::apply_to) a write and sends it. Distinguishes a refusal by the fence from one by your own
@@ -135,18 +137,22 @@ impl FenceCondition {
     /// # Ok(()) }
     /// ```
     pub async fn send<W: FencedRequest>(&self, write: W) -> Result<Fenced<W::Output>, Error> {
-        Ok(match self.apply_to(write)?.send_once().await? {
+        let fenced_write = self.apply_to(write)?;
+        let outcome = fenced_write.send_once().await?;
+
+        Ok(match outcome {
             Ok(output) => Fenced::Applied(output),
-            Err(item) if has_token_above(item.as_ref(), &self.attribute, self.number) => Fenced::Deposed,
+            Err(item) if has_larger_fencing_token(item.as_ref(), &self.attribute, self.number) => Fenced::Deposed,
             Err(_) => Fenced::Refused,
         })
     }
 }
 
-/// Whether an item was written in a newer term.
-fn has_token_above(item: Option<&Item>, attribute: &str, token: u64) -> bool {
-    let number = item.and_then(|item| item.get(attribute)).and_then(|value| value.as_n().ok());
-    number.and_then(|number| number.parse::<u64>().ok()).is_some_and(|number| number > token)
+/// Whether `attribute` of the item has a larger fencing token, which means that a newer term has written the item.
+fn has_larger_fencing_token(item: Option<&Item>, attribute: &str, fencing_token: u64) -> bool {
+    let digits = item.and_then(|item| item.get(attribute)).and_then(|value| value.as_n().ok());
+    let stored = digits.and_then(|digits| digits.parse::<u64>().ok());
+    stored.is_some_and(|stored| stored > fencing_token)
 }
 
 impl Fence {
@@ -175,62 +181,71 @@ impl Fence {
         let mut check = self.condition_check()?;
         check.return_values_on_condition_check_failure = Some(ReturnValuesOnConditionCheckFailure::AllOld);
         let check = TransactWriteItem::builder().condition_check(check).build();
+
         let request = transaction.transact_items(check).customize().config_override(retry_on_conflict());
-        match request.send().await {
+        let error = match request.send().await {
             Ok(output) => {
                 self.set_lost(false);
-                Ok(Fenced::Applied(output))
+                return Ok(Fenced::Applied(output));
             }
-            Err(error) => {
-                let reasons = reasons(error.as_service_error());
-                let refused = |reason: &CancellationReason| reason.code() == Some(REFUSED);
-                // The check of the fence is the last part.
-                if let Some(check) = reasons.last().filter(|check| refused(check)) {
-                    if has_token_above(check.item(), TOKEN_ATTRIBUTE, self.number) {
-                        return Ok(Fenced::Deposed);
-                    }
-                    self.set_lost(true);
-                    Err(Error::new(ErrorKind::FencingUnavailable, Self::LOST))
-                } else if reasons.iter().any(refused) {
-                    Ok(Fenced::Refused)
-                } else if let Some(cancelled) = cancelled(reasons) {
-                    Err(cancelled.with_source(error))
-                } else {
-                    Err(not_written("TransactWriteItems", error))
-                }
+            Err(error) => error,
+        };
+
+        let reasons = cancellation_reasons(error.as_service_error());
+        let is_refused = |reason: &CancellationReason| reason.code() == Some(REFUSED);
+
+        // The check of the fence is the last part of the transaction.
+        if let Some(fence_reason) = reasons.last()
+            && is_refused(fence_reason)
+        {
+            if has_larger_fencing_token(fence_reason.item(), TOKEN_ATTRIBUTE, self.number) {
+                return Ok(Fenced::Deposed);
             }
+            // No newer term has sealed its fencing token, so the fence record was deleted or restored from a backup.
+            self.set_lost(true);
+            return Err(Error::new(ErrorKind::FencingUnavailable, Self::LOST));
+        }
+
+        if reasons.iter().any(is_refused) {
+            return Ok(Fenced::Refused);
+        }
+        match cancelled(reasons) {
+            Some(cancelled) => Err(cancelled.with_source(error)),
+            None => Err(not_written("TransactWriteItems", error)),
         }
     }
 }
 
-/// Reasons of a cancelled transaction, as DynamoDB names them.
+// DynamoDB's codes for the reasons why a transaction was cancelled.
 const REFUSED: &str = "ConditionalCheckFailed";
 const CONFLICT: &str = "TransactionConflict";
 
-fn reasons(error: Option<&TransactWriteItemsError>) -> &[CancellationReason] {
+/// One reason per part of a cancelled transaction. The list is empty for any other error.
+fn cancellation_reasons(error: Option<&TransactWriteItemsError>) -> &[CancellationReason] {
     match error {
         Some(TransactWriteItemsError::TransactionCanceledException(cancelled)) => cancelled.cancellation_reasons(),
         _ => &[],
     }
 }
 
-/// Makes the SDK retry a write, with its own pauses, after a conflict with a transaction. The write has changed nothing
-/// then.
+/// Makes the SDK retry a write, with its usual backoff, after a conflict with a transaction. That is safe, because a
+/// conflicting write has changed nothing.
 fn retry_on_conflict() -> Builder {
     const ATTEMPTS: u32 = 8;
-    Builder::new().retry_config(RetryConfig::standard().with_max_attempts(ATTEMPTS)).retry_classifier(AgainOnConflict)
+    Builder::new().retry_config(RetryConfig::standard().with_max_attempts(ATTEMPTS)).retry_classifier(RetryOnConflict)
 }
 
 #[derive(Debug)]
-struct AgainOnConflict;
+struct RetryOnConflict;
 
-impl ClassifyRetry for AgainOnConflict {
+impl ClassifyRetry for RetryOnConflict {
     fn classify_retry(&self, context: &InterceptorContext) -> RetryAction {
         let Some(Err(error)) = context.output_or_error() else { return RetryAction::NoActionIndicated };
         let Some(error) = error.as_operation_error() else { return RetryAction::NoActionIndicated };
+
         let is_conflict = |reason: &CancellationReason| reason.code() == Some(CONFLICT);
-        let conflict = match error.downcast_ref::<TransactWriteItemsError>() {
-            Some(error) => reasons(Some(error)).iter().any(is_conflict),
+        let has_conflict = match error.downcast_ref::<TransactWriteItemsError>() {
+            Some(error) => cancellation_reasons(Some(error)).iter().any(is_conflict),
             None => {
                 let update = error.downcast_ref::<UpdateItemError>();
                 let put = error.downcast_ref::<PutItemError>();
@@ -238,7 +253,8 @@ impl ClassifyRetry for AgainOnConflict {
                     || put.is_some_and(PutItemError::is_transaction_conflict_exception)
             }
         };
-        if conflict { RetryAction::throttling_error() } else { RetryAction::NoActionIndicated }
+
+        if has_conflict { RetryAction::throttling_error() } else { RetryAction::NoActionIndicated }
     }
 
     fn name(&self) -> &'static str {

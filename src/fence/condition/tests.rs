@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Only builds requests.
+/// A client without an endpoint or credentials, because these tests only build requests.
 fn client() -> Client {
     Client::from_conf(aws_sdk_dynamodb::Config::builder().behavior_version(BehaviorVersion::latest()).build())
 }
@@ -129,14 +129,15 @@ fn unbalanced_condition_and_empty_attribute_are_rejected() {
 }
 
 proptest! {
-    /// Whatever placeholders the user has, they keep their meaning, and the fence uses others.
+    /// The user's placeholders keep their meaning even if they have the fence's usual names. The fence then picks
+    /// others.
     #[test]
     fn placeholders_never_collide_with_user_names(words in prop::collection::btree_set("electorFence(Set)?[2-4]?", 0..8), defined: bool) {
         let removed: Vec<String> = words.iter().map(|word| format!("#{word}")).collect();
         let mut write = Update::builder().table_name("schedule").key("id", text("one"));
         write = write.update_expression(format!("REMOVE a{}", removed.iter().map(|name| format!(", {name}")).collect::<String>()));
         write = write.condition_expression(words.iter().map(|word| format!("a = :{word}")).collect::<Vec<_>>().join(" OR "));
-        // The user may define them later. Then they are only in the expressions.
+        // Unless `defined` is set, the placeholders occur only in the expressions, as if the user defined them later.
         for word in words.iter().filter(|_| defined) {
             write = write.expression_attribute_names(format!("#{word}"), "x");
             write = write.expression_attribute_values(format!(":{word}"), text("x"));
