@@ -5,7 +5,7 @@ mod engine;
 #[cfg(feature = "test-util")]
 mod faults;
 mod file;
-mod turn;
+mod write_lock;
 
 use std::path::Path;
 
@@ -91,8 +91,8 @@ impl Embedded {
     /// A request whose future is dropped may have been applied, or may still be.
     pub async fn dispatch(&self, target: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
         let operation = target.rsplit('.').next().unwrap_or(target).to_owned();
-        let answer = self.engine.answer(operation, body).await;
-        (answer.status, answer.body)
+        let response = self.engine.respond(operation, body).await;
+        (response.status, response.body)
     }
 
     fn connect(&self, connector: Connector) -> aws_sdk_dynamodb::Client {

@@ -35,31 +35,33 @@ impl Connector {
         Self { engine, faults: Some(faults) }
     }
 
-    async fn answer(self, operation: String, body: Vec<u8>) -> Result<EngineResponse, ConnectorError> {
+    async fn respond(self, operation: String, body: Vec<u8>) -> Result<EngineResponse, ConnectorError> {
         #[cfg(feature = "test-util")]
         if let Some(faults) = &self.faults {
             return faults.send(&self.engine, operation, body).await;
         }
-        Ok(self.engine.answer(operation, body).await)
+        Ok(self.engine.respond(operation, body).await)
     }
 }
 
 impl HttpConnector for Connector {
     fn call(&self, mut request: HttpRequest) -> HttpConnectorFuture {
-        let this = self.clone();
+        let connector = self.clone();
         HttpConnectorFuture::new(async move {
             let target = request.headers().get("x-amz-target").unwrap_or_default().to_owned();
             let operation = target.rsplit('.').next().unwrap_or_default().to_owned();
-            // The body must be taken completely, or the SDK mistakes a slow answer for a stalled upload.
+
+            // The body must be taken completely, or the SDK mistakes a slow response for a stalled upload.
             let body = request
                 .take_body()
                 .bytes()
                 .map(<[u8]>::to_vec)
                 .ok_or_else(|| ConnectorError::user("the embedded engine takes no streamed bodies".into()))?;
-            let answer = this.answer(operation, body).await?;
-            let status =
-                StatusCode::try_from(answer.status).map_err(|error| ConnectorError::other(error.into(), None))?;
-            let mut response = HttpResponse::new(status, SdkBody::from(answer.body));
+
+            let EngineResponse { status, body } = connector.respond(operation, body).await?;
+
+            let status = StatusCode::try_from(status).map_err(|error| ConnectorError::other(error.into(), None))?;
+            let mut response = HttpResponse::new(status, SdkBody::from(body));
             response.headers_mut().insert("content-type", "application/x-amz-json-1.0");
             Ok(response)
         })

@@ -1,4 +1,5 @@
-//! The engine, which answers requests of the DynamoDB protocol: inline in memory, on its own thread for a file.
+//! The engine, which executes requests of the DynamoDB protocol. A database in memory runs them on the caller's thread.
+//! A database file has a thread of its own, because another process may block access to the file.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -9,14 +10,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::file::{DatabaseFile, Unusable};
+use super::file::{Access, DatabaseFile, Unusable};
 use crate::error::{Error, ErrorKind};
 
-/// Error code of all answers once the database file is gone. DynamoDB does not have it: the store treats it as an
-/// outage.
+/// The error code of all responses once the database file is gone. DynamoDB has no such code, and the store treats it
+/// as an outage.
 const FILE_GONE: &str = "DatabaseFileGoneException";
 
-/// Status and JSON body.
+/// The HTTP status and the JSON body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EngineResponse {
     pub(crate) status: u16,
@@ -31,10 +32,11 @@ impl EngineResponse {
     }
 }
 
+/// A request that waits for the engine's thread.
 pub(super) struct Job {
     operation: String,
     body: Vec<u8>,
-    done: oneshot::Sender<EngineResponse>,
+    response_sender: oneshot::Sender<EngineResponse>,
 }
 
 #[derive(Clone)]
@@ -61,66 +63,76 @@ impl Engine {
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let mut file = DatabaseFile::open(path)?;
-        let (jobs, received) = mpsc::channel::<Job>();
-        std::thread::Builder::new()
-            .name("dynamo-elector-engine".into())
-            .spawn(move || {
-                for job in received {
-                    // Requests that were given up are skipped. That bounds the backlog after the thread was blocked.
-                    if !job.done.is_closed() {
-                        let _ = job.done.send(dispatch_to_file(&mut file, &job.operation, &job.body));
-                    }
-                }
-            })
-            .map_err(|error| {
-                Error::new(ErrorKind::Unavailable, "the engine's thread could not be started").with_source(error)
-            })?;
-        Ok(Self::Thread(jobs))
+        let file = DatabaseFile::open(path)?;
+        let (job_sender, job_receiver) = mpsc::channel::<Job>();
+
+        let thread = std::thread::Builder::new().name("dynamo-elector-engine".into());
+        thread.spawn(move || run_jobs(file, job_receiver)).map_err(|error| {
+            Error::new(ErrorKind::Unavailable, "the engine's thread could not be started").with_source(error)
+        })?;
+        Ok(Self::Thread(job_sender))
     }
 
-    pub(super) async fn answer(&self, operation: String, body: Vec<u8>) -> EngineResponse {
+    /// Executes one request, and returns its response.
+    pub(super) async fn respond(&self, operation: String, body: Vec<u8>) -> EngineResponse {
         match self {
             Self::Inline(database) => dispatch(database, &operation, &body),
-            Self::Thread(jobs) => {
-                let (done, answer) = oneshot::channel();
-                let ended = || EngineResponse::error(500, "InternalServerError", "the engine has ended");
-                if jobs.send(Job { operation, body, done }).is_err() {
-                    return ended();
-                }
-                answer.await.unwrap_or_else(|_| ended())
+            Self::Thread(job_sender) => {
+                let engine_ended = || EngineResponse::error(500, "InternalServerError", "the engine has ended");
+                let (response_sender, response) = oneshot::channel();
+
+                let job = Job { operation, body, response_sender };
+                let Ok(()) = job_sender.send(job) else { return engine_ended() };
+
+                response.await.unwrap_or_else(|_| engine_ended())
             }
         }
     }
 }
 
+/// The engine's thread, which runs until all clones of the [`Engine`] are dropped.
+fn run_jobs(mut file: DatabaseFile, jobs: mpsc::Receiver<Job>) {
+    for job in jobs {
+        // A request whose caller has given up is skipped, which bounds the backlog after this thread was blocked.
+        if job.response_sender.is_closed() {
+            continue;
+        }
+
+        let response = dispatch_to_file(&mut file, &job.operation, &job.body);
+        let _ = job.response_sender.send(response);
+    }
+}
+
 fn dispatch_to_file(file: &mut DatabaseFile, operation: &str, body: &[u8]) -> EngineResponse {
-    let reads = matches!(operation, "GetItem" | "Query" | "Scan" | "ListTables") || operation.starts_with("Describe");
-    file.run(!reads, |database| dispatch(database, operation, body)).unwrap_or_else(|unusable| match unusable {
-        Unusable::Gone(why) => EngineResponse::error(400, FILE_GONE, &why),
-        Unusable::Locked(error) => {
+    let is_read = matches!(operation, "GetItem" | "Query" | "Scan" | "ListTables") || operation.starts_with("Describe");
+    let access = if is_read { Access::Read } else { Access::Write };
+
+    match file.run(access, |database| dispatch(database, operation, body)) {
+        Ok(response) => response,
+        Err(Unusable::Gone(why)) => EngineResponse::error(400, FILE_GONE, &why),
+        Err(Unusable::Locked(error)) => {
             EngineResponse::error(500, "InternalServerError", &format!("the database file is locked: {error}"))
         }
-    })
+    }
 }
 
 /// Translates one request to the engine's typed interface, and its response back.
 fn dispatch(database: &Database, operation: &str, body: &[u8]) -> EngineResponse {
     let result = match operation {
-        "CreateTable" => typed(body, |request| database.create_table(request)),
-        "DeleteTable" => typed(body, |request| database.delete_table(request)),
-        "DescribeTable" => typed(body, |request| database.describe_table(request)),
-        "ListTables" => typed(body, |request| database.list_tables(request)),
-        "DescribeTimeToLive" => typed(body, |request| database.describe_time_to_live(request)),
-        "UpdateTimeToLive" => typed(body, |request| database.update_time_to_live(request)),
-        "GetItem" => typed(body, |request| database.get_item(request)),
-        "PutItem" => typed(body, |request| database.put_item(request)),
-        "UpdateItem" => typed(body, |request| database.update_item(request)),
-        "DeleteItem" => typed(body, |request| database.delete_item(request)),
-        "Query" => typed(body, |request| database.query(request)),
-        "Scan" => typed(body, |request| database.scan(request)),
-        "TransactWriteItems" => typed(body, |request| database.transact_write_items(request)),
-        "TransactGetItems" => typed(body, |request| database.transact_get_items(request)),
+        "CreateTable" => run_json(body, |request| database.create_table(request)),
+        "DeleteTable" => run_json(body, |request| database.delete_table(request)),
+        "DescribeTable" => run_json(body, |request| database.describe_table(request)),
+        "ListTables" => run_json(body, |request| database.list_tables(request)),
+        "DescribeTimeToLive" => run_json(body, |request| database.describe_time_to_live(request)),
+        "UpdateTimeToLive" => run_json(body, |request| database.update_time_to_live(request)),
+        "GetItem" => run_json(body, |request| database.get_item(request)),
+        "PutItem" => run_json(body, |request| database.put_item(request)),
+        "UpdateItem" => run_json(body, |request| database.update_item(request)),
+        "DeleteItem" => run_json(body, |request| database.delete_item(request)),
+        "Query" => run_json(body, |request| database.query(request)),
+        "Scan" => run_json(body, |request| database.scan(request)),
+        "TransactWriteItems" => run_json(body, |request| database.transact_write_items(request)),
+        "TransactGetItems" => run_json(body, |request| database.transact_get_items(request)),
         _ => {
             return EngineResponse::error(
                 400,
@@ -129,10 +141,12 @@ fn dispatch(database: &Database, operation: &str, body: &[u8]) -> EngineResponse
             );
         }
     };
+
     result.unwrap_or_else(|error| EngineResponse { status: error.status_code(), body: error.to_json().into_bytes() })
 }
 
-fn typed<Request, Response>(
+/// Parses the JSON `body` into a request, passes that to `run`, and serializes the response.
+fn run_json<Request, Response>(
     body: &[u8],
     run: impl FnOnce(Request) -> Result<Response, DynoxideError>,
 ) -> Result<EngineResponse, DynoxideError>
@@ -141,7 +155,9 @@ where
     Response: Serialize,
 {
     let invalid = |error: serde_json::Error| DynoxideError::SerializationException(error.to_string());
+
     let request = serde_json::from_slice(body).map_err(invalid)?;
     let response = run(request)?;
-    Ok(EngineResponse { status: 200, body: serde_json::to_vec(&response).map_err(invalid)? })
+    let body = serde_json::to_vec(&response).map_err(invalid)?;
+    Ok(EngineResponse { status: 200, body })
 }

@@ -24,11 +24,11 @@ pub struct Call {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fault {
-    /// None: the request and its response are delivered.
+    /// No fault: the request and its response are delivered.
     Deliver,
     /// The request is lost: it is not applied, and has no response.
     LoseRequest,
-    /// It is applied, but its response is lost.
+    /// The request is applied, but its response is lost.
     LoseResponse,
     /// The request and its response arrive late. The request is applied even if its sender has given up by then.
     Delay {
@@ -37,7 +37,7 @@ pub enum Fault {
         /// The delay of its response.
         response: Duration,
     },
-    /// It is delivered and has a response, and a copy arrives later.
+    /// The request and its response are delivered, and a copy of the request arrives later.
     Duplicate {
         /// The time until the copy arrives.
         after: Duration,
@@ -45,15 +45,15 @@ pub enum Fault {
     /// An eventually consistent read returns the item as it was before the latest change that these [`Faults`] have
     /// seen. Any other request is delivered.
     StaleRead,
-    /// It is refused with a throttling error, and not applied.
+    /// The request is refused with a throttling error, and is not applied.
     Throttle,
-    /// It fails with a server error, and is not applied.
+    /// The request fails with a server error, and is not applied.
     ServerError,
-    /// It is refused with an access-denied error, and not applied.
+    /// The request is refused with an access-denied error, and is not applied.
     AccessDenied,
     /// The connection fails, and the request is not applied.
     ConnectError,
-    /// It has this response, and is not applied.
+    /// The request gets this response, and is not applied.
     Respond {
         /// The HTTP status.
         status: u16,
@@ -74,11 +74,19 @@ struct Inner {
     script: Script,
     calls: Vec<(Call, Fault)>,
     total: u64,
-    /// For each eventually consistent read, the latest answer, and before it the latest different one.
-    reads: HashMap<Vec<u8>, (Option<EngineResponse>, EngineResponse)>,
+    /// The responses to eventually consistent reads, by the body of the request.
+    reads: HashMap<Vec<u8>, ReadHistory>,
 }
 
-/// More than any test needs. The limit keeps a long simulation from filling the memory.
+/// The responses to one repeated read, from which [`Fault::StaleRead`] takes an outdated response.
+struct ReadHistory {
+    latest: EngineResponse,
+    /// The last response that differed from `latest`.
+    previous: Option<EngineResponse>,
+}
+
+/// How many of the latest calls the log keeps at least, which is more than any test needs. Older calls are dropped, so
+/// that a long simulation does not fill the memory.
 const MAX_CALLS: usize = 100_000;
 
 impl Faults {
@@ -113,12 +121,15 @@ impl Faults {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn next(&self, operation: &str, body: &[u8]) -> Fault {
+    /// Asks the script for the fault of a request, and adds both to the log.
+    fn choose_fault(&self, operation: &str, body: &[u8]) -> Fault {
         let mut inner = self.lock();
+
         let body = String::from_utf8_lossy(body).into_owned();
         let call = Call { number: inner.total, operation: operation.to_owned(), body };
         inner.total += 1;
         let fault = (inner.script)(&call);
+
         if inner.calls.len() == 2 * MAX_CALLS {
             inner.calls.drain(..MAX_CALLS);
         }
@@ -126,17 +137,23 @@ impl Faults {
         fault
     }
 
+    /// Sends a request to the engine without a fault. Remembers the response if the request is an eventually consistent
+    /// read.
     async fn deliver(&self, engine: &Engine, operation: String, body: Vec<u8>) -> EngineResponse {
-        let eventual = operation == "GetItem" && !String::from_utf8_lossy(&body).contains("\"ConsistentRead\":true");
-        let answer = engine.answer(operation, body.clone()).await;
-        if eventual {
+        let is_eventual_read =
+            operation == "GetItem" && !String::from_utf8_lossy(&body).contains("\"ConsistentRead\":true");
+        let response = engine.respond(operation, body.clone()).await;
+
+        if is_eventual_read {
             let mut inner = self.lock();
-            let (previous, latest) = inner.reads.entry(body).or_insert_with(|| (None, answer.clone()));
-            if *latest != answer {
-                *previous = Some(std::mem::replace(latest, answer.clone()));
+            let history =
+                inner.reads.entry(body).or_insert_with(|| ReadHistory { latest: response.clone(), previous: None });
+            if history.latest != response {
+                let outdated = std::mem::replace(&mut history.latest, response.clone());
+                history.previous = Some(outdated);
             }
         }
-        answer
+        response
     }
 
     /// Sends a request to the engine, with the fault that the script chooses for it.
@@ -146,10 +163,12 @@ impl Faults {
         operation: String,
         body: Vec<u8>,
     ) -> Result<EngineResponse, ConnectorError> {
-        match self.next(&operation, &body) {
+        let fault = self.choose_fault(&operation, &body);
+
+        match fault {
             Fault::Deliver => Ok(self.deliver(engine, operation, body).await),
             Fault::StaleRead => {
-                let previous = self.lock().reads.get(&body).and_then(|(previous, _)| previous.clone());
+                let previous = self.lock().reads.get(&body).and_then(|history| history.previous.clone());
                 match previous {
                     Some(previous) => Ok(previous),
                     None => Ok(self.deliver(engine, operation, body).await),
@@ -157,28 +176,28 @@ impl Faults {
             }
             Fault::LoseRequest => std::future::pending().await,
             Fault::LoseResponse => {
-                engine.answer(operation, body).await;
+                engine.respond(operation, body).await;
                 std::future::pending().await
             }
-            Fault::Delay { request, response } => {
+            Fault::Delay { request: request_delay, response: response_delay } => {
                 let engine = engine.clone();
-                // Spawned, since a late request is in the network: it arrives even if its sender gives up.
+                // The request gets its own task, because a request in the network arrives even if its sender gives up.
                 let delivered = tokio::spawn(async move {
-                    tokio::time::sleep(request).await;
-                    let answer = engine.answer(operation, body).await;
-                    tokio::time::sleep(response).await;
-                    answer
+                    tokio::time::sleep(request_delay).await;
+                    let response = engine.respond(operation, body).await;
+                    tokio::time::sleep(response_delay).await;
+                    response
                 });
                 delivered.await.map_err(|error| ConnectorError::io(error.into()))
             }
             Fault::Duplicate { after } => {
-                let answer = engine.answer(operation.clone(), body.clone()).await;
+                let response = engine.respond(operation.clone(), body.clone()).await;
                 let engine = engine.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(after).await;
-                    engine.answer(operation, body).await;
+                    engine.respond(operation, body).await;
                 });
-                Ok(answer)
+                Ok(response)
             }
             Fault::Throttle => Ok(EngineResponse::error(400, "ProvisionedThroughputExceededException", "injected")),
             Fault::ServerError => Ok(EngineResponse::error(500, "InternalServerError", "injected")),

@@ -1,5 +1,8 @@
-//! The database file. It excludes a second holder only while all engines use the same three files: the database, its log
-//! (`-wal`) and the log's index (`-shm`).
+//! The database file of the embedded engine.
+//!
+//! A lock has only one holder as long as all engines use the same three files: the database, its write-ahead log
+//! (`-wal`) and the log's index (`-shm`). So an engine checks these files when it opens them, and before and after each
+//! request.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,44 +11,79 @@ use std::time::Duration;
 use dynoxide::Database;
 use parking_lot::Mutex;
 
-use super::turn::Turns;
+use super::write_lock::WriteLock;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 
-/// While another process creates, opens or closes the file, it can't be opened for a moment.
+/// How long opening a database is retried. Opening fails for a moment while another process creates, opens or closes
+/// the same file.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The files of each engine of this process. Only SQLite may open them again: closing any descriptor of a file drops all
-/// POSIX locks of the process on it. The next process that ends would then delete the log.
-static OPEN: Mutex<Vec<[Identity; 3]>> = Mutex::new(Vec::new());
+// The positions of the three files in arrays of paths and identities.
+const DATABASE: usize = 0;
+const LOG: usize = 1;
+const INDEX: usize = 2;
+
+/// The files that the engines of this process have open.
+///
+/// Only SQLite may open these files again, because closing any descriptor of a file drops all POSIX locks of the
+/// process on that file. Without those locks, the next process that closes the database would delete the log.
+static OPEN_FILES: Mutex<Vec<[Identity; 3]>> = Mutex::new(Vec::new());
+
+/// Whether a request needs the [`WriteLock`].
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    Read,
+    Write,
+}
 
 /// Why a request has no result.
 pub(super) enum Unusable {
-    /// A file was deleted or replaced.
+    /// One of the three files was deleted or replaced.
     Gone(String),
-    /// The turn to write did not come.
+    /// The write lock could not be acquired.
     Locked(io::Error),
 }
 
+/// What has happened to a file since the engine opened it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileChange {
+    Deleted,
+    Replaced,
+}
+
+impl FileChange {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Deleted => "deleted",
+            Self::Replaced => "replaced",
+        }
+    }
+}
+
 pub(super) struct DatabaseFile {
-    /// Once it is closed, the reason.
+    /// The open database, or the reason why it was closed.
     database: Result<Database, String>,
-    /// The database, the log and the index.
+    /// The paths of the database, the log and the index.
     paths: [PathBuf; 3],
+    /// Which files these paths named when the database was opened.
     identities: [Identity; 3],
-    turns: Turns,
+    write_lock: WriteLock,
 }
 
 impl DatabaseFile {
     /// Opens or creates the database.
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let (path, start) = (file_path(path)?, Clock::System.now());
+        let path = file_path(path)?;
+        let start = Clock::System.now();
+
         loop {
             let error = match Self::open_once(path) {
                 Ok(file) => return Ok(file),
                 Err(error) => error,
             };
+
             let kind = match error.kind() {
                 io::ErrorKind::ResourceBusy if Clock::System.now().since(start) < OPEN_WITHIN => {
                     std::thread::sleep(RETRY_PAUSE);
@@ -59,72 +97,104 @@ impl DatabaseFile {
     }
 
     fn open_once(path: &Path) -> io::Result<Self> {
-        let mut open = OPEN.lock();
+        let mut open_files = OPEN_FILES.lock();
         create_if_missing(path)?;
-        // Absolute, so that a change of the working directory does not look like another file.
+
+        // The path must be absolute, or a change of the working directory would look like a replaced file.
         let path = std::path::absolute(path)?;
-        // On Unix, SQLite follows symbolic links, and puts its other files beside their target.
+        // On Unix, SQLite follows symbolic links, and puts the log and the index beside the link's target.
         let target = if cfg!(unix) { path.canonicalize()? } else { path.clone() };
         let target = target.to_str().ok_or_else(|| invalid("its path is not UTF-8, choose another"))?;
         let paths = [path, format!("{target}-wal").into(), format!("{target}-shm").into()];
-        let before = check_other_users(&paths, &open)?;
+
+        let checked_identity = check_other_users(&paths, &open_files)?;
         let database = Database::new(target).map_err(|error| busy(&error.to_string()))?;
-        let (turns, identities) = (Turns::of(target)?, identities(&paths)?);
-        if identities[0] != before {
+        let write_lock = WriteLock::open(target)?;
+
+        let identities = identities(&paths)?;
+        if identities[DATABASE] != checked_identity {
             return Err(busy("it was replaced meanwhile"));
         }
-        open.push(identities);
-        Ok(Self { database: Ok(database), paths, identities, turns })
+
+        open_files.push(identities);
+        Ok(Self { database: Ok(database), paths, identities, write_lock })
     }
 
-    /// Runs one request. Its result counts only if other processes find the same files before and after it.
-    pub(super) fn run<T>(&mut self, writes: bool, request: impl FnOnce(&Database) -> T) -> Result<T, Unusable> {
-        self.check()?;
+    /// Runs one request. The request fails if a file was deleted or replaced before or during it, because other
+    /// processes would then see a different database.
+    pub(super) fn run<T>(&mut self, access: Access, request: impl FnOnce(&Database) -> T) -> Result<T, Unusable> {
+        self.check_files()?;
+
         let result = {
-            let database = self.database.as_ref().map_err(|why| Unusable::Gone(why.clone()))?;
-            let _turn = writes.then(|| self.turns.take()).transpose().map_err(Unusable::Locked)?;
+            let database = self.database()?;
+            let _write_guard = match access {
+                Access::Read => None,
+                Access::Write => Some(self.write_lock.acquire().map_err(Unusable::Locked)?),
+            };
             request(database)
         };
-        self.check().map(|()| result)
+
+        self.check_files()?;
+        Ok(result)
     }
 
-    fn check(&mut self) -> Result<(), Unusable> {
-        self.database.as_ref().map_err(|why| Unusable::Gone(why.clone()))?;
-        let Some((index, what)) = (0..3).find_map(|index| Some((index, self.change(index)?))) else { return Ok(()) };
-        let why = format!("the database file was {what}: {}: restart this process", self.paths[index].display());
-        if index > 0 {
-            // The last engine that closes copies the deleted log into the database, so no record is lost.
-            self.close(why.clone());
+    fn database(&self) -> Result<&Database, Unusable> {
+        self.database.as_ref().map_err(|why| Unusable::Gone(why.clone()))
+    }
+
+    /// Checks that the database is open, and that each path still names the file that was opened.
+    fn check_files(&mut self) -> Result<(), Unusable> {
+        self.database()?;
+
+        for file in [DATABASE, LOG, INDEX] {
+            let Some(change) = self.change_of(file) else { continue };
+
+            let path = self.paths[file].display();
+            let why = format!("the database file was {}: {path}: restart this process", change.as_str());
+            if file != DATABASE {
+                // Closing saves the records in a deleted log: the last engine that closes copies them into the
+                // database.
+                self.close(why.clone());
+            }
+            return Err(Unusable::Gone(why));
         }
-        Err(Unusable::Gone(why))
+        Ok(())
     }
 
-    /// What has happened to one of the files.
-    fn change(&self, index: usize) -> Option<&'static str> {
-        match identify(&self.paths[index]) {
-            Ok((current, _)) => (current != self.identities[index]).then_some(REPLACED),
+    /// How the file at this position of `paths` has changed since it was opened. `None` if no change was found.
+    fn change_of(&self, file: usize) -> Option<FileChange> {
+        match identify(&self.paths[file]) {
+            Ok(current) if current == self.identities[file] => None,
+            Ok(_) => Some(FileChange::Replaced),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileChange::Deleted),
             // After any other error, the database itself reports whether it can be used.
-            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some("deleted"),
+            Err(_) => None,
         }
     }
 
+    /// Closes the database, if it is still open. Later requests fail with the reason `why`.
     fn close(&mut self, why: String) {
         let Ok(database) = std::mem::replace(&mut self.database, Err(why)) else { return };
-        // Two engines that close at the same time would each leave the log to the other.
-        let _turn = self.turns.take();
-        if self.change(0).is_none() && (1..3).any(|index| self.change(index) == Some(REPLACED)) {
-            // SQLite would delete the new log by its name, with the writes of other processes.
-            return std::mem::forget(database);
+
+        // Only the last engine that closes copies the log into the database. Without the write lock, two engines could
+        // close at the same time, and neither would find that it is the last.
+        let _write_guard = self.write_lock.acquire();
+
+        let is_replaced = |file| self.change_of(file) == Some(FileChange::Replaced);
+        if self.change_of(DATABASE).is_none() && (is_replaced(LOG) || is_replaced(INDEX)) {
+            // The connection is leaked. On closing, SQLite would delete the log by its path, which now names a new log
+            // with the writes of other processes.
+            std::mem::forget(database);
+            return;
         }
-        let mut open = OPEN.lock();
+
+        let mut open_files = OPEN_FILES.lock();
         drop(database);
-        if let Some(own) = open.iter().position(|files| *files == self.identities) {
-            open.swap_remove(own);
+        if let Some(position) = open_files.iter().position(|files| *files == self.identities) {
+            open_files.swap_remove(position);
         }
     }
 }
-
-const REPLACED: &str = "replaced";
 
 impl Drop for DatabaseFile {
     fn drop(&mut self) {
@@ -132,13 +202,16 @@ impl Drop for DatabaseFile {
     }
 }
 
-/// Refuses the names for which SQLite makes a private database, or may use no locks. `file:NAME` is the file `NAME`.
+/// Returns the path of the database file, without a prefix `file:`. Refuses the names for which SQLite would create a
+/// private database, and URIs with options, which can turn SQLite's locks off.
 fn file_path(given: &Path) -> Result<&Path, Error> {
     let Some(text) = given.to_str() else { return Ok(given) };
     let uri = text.strip_prefix("file:");
     let path = uri.unwrap_or(text);
-    if matches!(path, "" | ":memory:") || uri.is_some_and(|uri| uri.contains(['?', '#', '%']) || uri.starts_with("//"))
-    {
+
+    let is_private = matches!(path, "" | ":memory:");
+    let has_uri_syntax = uri.is_some_and(|uri| uri.contains(['?', '#', '%']) || uri.starts_with("//"));
+    if is_private || has_uri_syntax {
         let message =
             format!("the database {text:?} might not be locked against other processes: give the path of a file");
         return Err(Error::new(ErrorKind::InvalidInput, message));
@@ -146,31 +219,37 @@ fn file_path(given: &Path) -> Result<&Path, Error> {
     Ok(Path::new(path))
 }
 
-/// A new file is readable by its user alone. SQLite gives its other files the same mode.
+/// Creates a missing database file, which only its owner can read. SQLite gives the log and the index the same mode.
 fn create_if_missing(path: &Path) -> io::Result<()> {
     if !path.try_exists()? {
         let mut options = std::fs::File::options();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        // Not truncated, since another process may have created it a moment ago.
+        // The file must not be truncated, because another process may have created it since the check above.
         options.write(true).create(true).truncate(false).open(path)?;
     }
+
     if path.is_file() { Ok(()) } else { Err(io::Error::other("it is not a regular file")) }
 }
 
-/// Checks that all engines that have the database open use this log and this index. Returns its identity.
-fn check_other_users(paths: &[PathBuf; 3], open: &[[Identity; 3]]) -> io::Result<Identity> {
+/// Checks that all other engines that have the database open use the log and the index at these `paths`. Returns the
+/// identity of the database file.
+fn check_other_users(paths: &[PathBuf; 3], open_files: &[[Identity; 3]]) -> io::Result<Identity> {
     let [database, log, index] = paths;
-    let (identity, names) = identify(database)?;
-    if names > 1 {
+
+    let (identity, hard_links) = identify_with_links(database)?;
+    if hard_links > 1 {
         return Err(invalid("it has a second hard link, and each name would have its own holders; remove the link"));
     }
-    let is_shared = match open.iter().find(|files| files[0] == identity) {
+
+    let uses_same_files = match open_files.iter().find(|files| files[DATABASE] == identity) {
+        // Another engine of this process has the database open, so the paths must name the files of that engine.
         Some(files) => identities(paths).is_ok_and(|found| found == *files),
-        // Each connection has a lock on the database and one on the index, until it closes.
+        // An open SQLite connection holds a lock on the database and a lock on its index. So if another process has
+        // locked the database but not this index, that process uses another index.
         None => !is_locked_elsewhere(database)? || (log.exists() && is_locked_elsewhere(index).unwrap_or(false)),
     };
-    if !is_shared {
+    if !uses_same_files {
         return Err(busy(
             "it is in use with other -wal and -shm files than those next to it; share its whole folder, and restart \
              its users after a file was renamed or deleted",
@@ -180,35 +259,45 @@ fn check_other_users(paths: &[PathBuf; 3], open: &[[Identity; 3]]) -> io::Result
 }
 
 fn identities([database, log, index]: &[PathBuf; 3]) -> io::Result<[Identity; 3]> {
-    Ok([identify(database)?.0, identify(log)?.0, identify(index)?.0])
+    Ok([identify(database)?, identify(log)?, identify(index)?])
 }
 
 fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why)
 }
 
-/// An error that may pass.
+/// A transient error, after which [`DatabaseFile::open`] tries again.
 fn busy(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, why)
 }
 
-/// Device and inode: which file has a name at present. That, and whether another process uses the file, is known on Unix
-/// alone. Windows refuses to delete or replace an open file.
+/// The device and the inode of a file, which change if the file is replaced.
+///
+/// Only on Unix does the engine read identities and the locks of other processes. Windows refuses to delete or replace
+/// an open file anyway.
 type Identity = (u64, u64);
 
-/// The file under this name, and how many names it has.
+/// The identity of the file that `path` names now.
+fn identify(path: &Path) -> io::Result<Identity> {
+    let (identity, _) = identify_with_links(path)?;
+    Ok(identity)
+}
+
+/// The identity of the file that `path` names now, and the number of its hard links.
 #[cfg(unix)]
-fn identify(path: &Path) -> io::Result<(Identity, u64)> {
+fn identify_with_links(path: &Path) -> io::Result<(Identity, u64)> {
     use std::os::unix::fs::MetadataExt;
     std::fs::metadata(path).map(|file| ((file.dev(), file.ino()), file.nlink()))
 }
 
 #[cfg(not(unix))]
-fn identify(_: &Path) -> io::Result<(Identity, u64)> {
+fn identify_with_links(_: &Path) -> io::Result<(Identity, u64)> {
     Ok((Identity::default(), 1))
 }
 
-/// Whether another process has a POSIX lock on the file. **Drops those of this process**, as closing a file does.
+/// Whether another process has a POSIX lock on the file.
+///
+/// **This call drops this process's own POSIX locks on the file**, because it opens and closes the file.
 #[cfg(unix)]
 fn is_locked_elsewhere(path: &Path) -> io::Result<bool> {
     use rustix::process::{FlockType, fcntl_getlk};
