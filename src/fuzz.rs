@@ -9,35 +9,47 @@ use std::path::Path;
 #[cfg(not(fuzzing))]
 const CASES: usize = 2_000;
 
-/// Checks `property` on the files in the folder `corpus`, and on random edits of them with `tokens`.
-pub(crate) fn fuzz(corpus: &str, tokens: &[&str], property: fn(&str)) {
+/// Checks `property` on the files in the folder `corpus`, and on edited copies of them. An edit replaces a random part
+/// of a file by one of the `fragments`.
+pub(crate) fn fuzz(corpus: &str, fragments: &[&str], property: fn(&str)) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(corpus);
-    let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    files.sort();
-    let files: Vec<String> = files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    paths.sort();
+    let files: Vec<String> = paths.iter().map(|path| std::fs::read_to_string(path).unwrap()).collect();
     assert!(files.len() >= 10, "the corpus of {corpus} has {} files", files.len());
-    files.iter().for_each(|text| property(text));
-    search(&files, tokens, property);
+
+    for text in &files {
+        property(text);
+    }
+    search(&files, fragments, property);
 }
 
-/// `.ci/fuzz` builds bolero and hands it to the compiler.
+/// Lets libFuzzer generate the inputs. `bolero` is not in `Cargo.toml`: `.ci/fuzz` builds it and passes it to the
+/// compiler.
 #[cfg(fuzzing)]
 fn search(_: &[String], _: &[&str], property: fn(&str)) {
     bolero::check!().for_each(|bytes| str::from_utf8(bytes).map_or((), property));
 }
 
+/// Checks `property` on [`CASES`] randomly edited files. The seed is fixed, so a failure can be repeated.
 #[cfg(not(fuzzing))]
-fn search(files: &[String], tokens: &[&str], property: fn(&str)) {
+fn search(files: &[String], fragments: &[&str], property: fn(&str)) {
     let mut random = fastrand::Rng::with_seed(1);
+
     for _ in 0..CASES {
         let mut text = files[random.usize(..files.len())].clone();
-        // Few edits keep most of a file's structure, and many find what the corpus does not have.
-        let most_edits = 1 << random.u8(..7);
-        for _ in 0..random.usize(1..=most_edits) {
+
+        // The number of edits varies widely. A few edits keep most of a file's structure, and many edits produce inputs
+        // that are unlike the corpus.
+        let max_edits = 1 << random.u8(..7);
+        let edits = random.usize(1..=max_edits);
+        for _ in 0..edits {
             let from = text.floor_char_boundary(random.usize(..=text.len()));
             let to = text.floor_char_boundary(from + random.usize(..12));
-            text.replace_range(from..to, tokens[random.usize(..tokens.len())]);
+            let fragment = fragments[random.usize(..fragments.len())];
+            text.replace_range(from..to, fragment);
         }
+
         let passes = std::panic::catch_unwind(|| property(&text)).is_ok();
         assert!(passes, "the failure above is of this input:\n{text}");
     }
