@@ -1,15 +1,13 @@
 //! The follower's side: what is known of a record, and when the record may be claimed.
 
 mod claimable;
+mod pass_on;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 pub(crate) use self::claimable::Claimable;
-use super::holder::OwnLease;
-use super::types::{
-    Consistency, FirstSeen, Moment, ObservedRecord, Plan, ReadResult, ReceivedAt, SentAt, Version, Writer,
-};
+use super::types::{Consistency, FirstSeen, Moment, ObservedRecord, ReadResult, ReceivedAt, SentAt, Version, Writer};
 
 /// How many versions before the latest are remembered, to recognise stale reads.
 const MAX_OLDER: usize = 16;
@@ -139,20 +137,6 @@ impl Observation {
     /// that claim may bring the record back. Nobody holds it then, so it counts as released.
     pub(crate) fn deleted(&mut self, created: Version) {
         self.deleted = Some(created);
-    }
-
-    /// R7: the work under this lease has ended, and its holder will not renew it. The record still shows it as held, and
-    /// other clients must go by that. But this client knows better, and may claim that very version at once.
-    ///
-    /// `token`: the fencing token in the record, if it is one of this lease.
-    pub(super) fn pass_on(&mut self, own: &OwnLease, fencing_token: Option<u64>, now: Moment) {
-        let first_seen = FirstSeen::at_response(ReceivedAt(self.known_since(own.version()).unwrap_or(now)));
-        let (version, lease) = (own.version().clone(), own.lease());
-        // No further write is planned. An instruction may have come since the last one, and would refuse the claim.
-        let (plan, instructions) = (Plan::default(), None);
-        let observed =
-            ObservedRecord { version, lease, released: false, writer: Writer::Ours, fencing_token, plan, instructions };
-        self.replace(Latest::Record { observed, first_seen, is_passed_on: true });
     }
 
     /// The record, if its lease may be in use, and since when its version is known.
