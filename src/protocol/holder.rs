@@ -1,8 +1,8 @@
 //! The holder's side of one acquisition: claim, renew, stop in time, release.
 //!
-//! The driver asks [`Holder::step`] what to do, sends what [`Holder::begin`] makes, and hands every answer back. The
-//! three parts of this file decide when to write, what an answer proves, and how the lease is given up. The invariants are
-//! at its end.
+//! The driver asks [`Holder::step`] what to do, sends the write that [`Holder::begin`] returns, and reports every
+//! response. The three parts of this file decide when to write, what a response proves, and how the lease is given up.
+//! The invariants are at the end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,18 @@ use super::end_reason::ReleaseOutcome;
 use super::follower::Claimable;
 use super::instructions::{Instruction, Instructions};
 use super::invariant::invariant;
-use super::pending_writes::PendingWrites;
+use super::pending_writes::{PendingWrite, PendingWrites};
 use super::retry::Backoff;
 use super::types::{
     Deadlines, HolderTiming, Loss, Moment, ObservedRecord, Plan, PollRequest, ReadResult, Renewal, Response, SentAt,
     Version, Write, WriteKind, Writer,
 };
 
-/// R11: writes of one lease in flight at once. With one, a store that answers after `D` costs no lease while `2 D < V`.
-/// With two, while `D < min(V - H, (V + H) / 2)`, and an attempt on a dead connection only costs the pause before the
-/// next write.
+/// R11: how many writes of one lease may be in flight at once.
+///
+/// Let `D` be the store's response time, `V` the validity and `H` the heartbeat period. With one write in flight, a
+/// lease survives while `2 D < V`. With two, it survives while `D < min(V - H, (V + H) / 2)`, and a write on a dead
+/// connection does not block the next write.
 const MAX_IN_FLIGHT: usize = 2;
 
 /// The state of an acquisition. Only this module changes it.
@@ -30,22 +32,23 @@ const MAX_IN_FLIGHT: usize = 2;
 pub(crate) enum Phase {
     /// The claim is not acknowledged yet.
     Claiming,
-    /// The claim was refused: another candidate was faster. Final.
+    /// The claim was refused, usually because another candidate was faster. This phase is final.
     Refused,
-    /// The lease is held, by this clock, until the deadline.
+    /// The lease is held until its deadline on this process's clock.
     Holding,
-    /// A voluntary end: the token is cancelled, and renewals go on while work drains (R7).
+    /// A voluntary end: the cancellation token has fired, and renewals continue while the work drains (R7).
     Draining,
-    /// A forced end: no renewals, and work drains until the hard deadline (R7). Never revived (R8).
+    /// A forced end: nothing is renewed, and the work drains until the hard deadline (R7). The lease is never revived
+    /// (R8).
     Lost(Loss),
-    /// Work has ended; the release is on its way.
+    /// The work has ended, and the release is due or in flight.
     Releasing,
-    /// Final.
+    /// The holder sends nothing more, unless the driver asks it to try the release again.
     Ended(ReleaseOutcome),
 }
 
 impl Phase {
-    /// Whether one input may lead from this phase to `next`. R8: no way leads back to a lease that is held.
+    /// Whether one input may lead from this phase to `next`. R8: no transition leads back to a held lease.
     fn may_become(self, next: Self) -> bool {
         match self {
             _ if self == next => true,
@@ -54,7 +57,7 @@ impl Phase {
             Self::Draining => matches!(next, Self::Lost(_) | Self::Releasing | Self::Ended(_)),
             Self::Lost(_) => matches!(next, Self::Releasing | Self::Ended(_)),
             Self::Releasing => matches!(next, Self::Ended(_)),
-            // A release that is late, or is tried again.
+            // `release_late` and `release_again` begin a release after the end.
             Self::Ended(_) => next == Self::Releasing,
             Self::Refused => false,
         }
@@ -64,29 +67,41 @@ impl Phase {
 /// What the driver does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Make a fresh version, read the clock, call [`Holder::begin`], send what it returns.
+    /// Make a fresh version, read the clock, call [`Holder::begin`], and send the write that it returns.
     Send,
-    /// Read the record strongly consistent and hand it to [`Holder::on_read`].
+    /// Read the record with strong consistency, and pass the result to [`Holder::on_read`].
     Read,
-    /// Nothing to send before this moment. Call again then, or when an answer arrives.
+    /// Step again at this moment, or earlier if a response arrives.
     Wait(Moment),
-    /// Nothing until an input.
+    /// No timer is needed. Step again after the next input.
     Idle,
 }
 
-/// A write that was sent and is not answered yet.
+/// A write that was sent and has no response yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct WriteInFlight {
     version: Version,
     kind: WriteKind,
-    /// It may create the record.
-    creates: bool,
+    /// Whether the write creates the record if there is none.
+    may_create: bool,
     sent: SentAt,
-    /// When it becomes a miss; `None` once it has.
+    /// When the write counts as a miss if it still has no response. `None` once that miss has been counted.
     late_at: Option<Moment>,
 }
 
-/// Proof that the work under a lease of this client has ended, and that its holder writes no more: see
+/// R15: whether an operator can ask this holder to step down, and has done so.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum StepDown {
+    /// The holder ignores requests to step down, as the holder of a lock does.
+    Ignored,
+    /// No request has been seen. Each renewal is conditional on there being none, so the holder learns of a request
+    /// from the refusal and needs no reads.
+    NotRequested,
+    /// A response has shown these instructions, which include a request to step down.
+    Requested(Arc<Instructions>),
+}
+
+/// Proof that the work under a lease of this client has ended, and that its holder renews it no more: see
 /// [`Holder::replaceable`].
 #[derive(Debug, Clone)]
 pub(super) struct OwnLease {
@@ -112,38 +127,44 @@ pub(crate) struct Holder {
     fencing_token: u64,
     phase: Phase,
     pending: PendingWrites,
+    /// `None` until the claim is acknowledged.
     deadlines: Option<Deadlines>,
-    /// When the last write that extends the lease was sent.
+    /// When the latest claim or renewal was sent, whether or not it was applied.
     last_sent: Option<SentAt>,
-    /// When the last write was sent that has extended the lease.
-    renewed: Option<SentAt>,
-    /// When the last lease is over that the record may show. A release is retried until then.
+    /// When the latest acknowledged claim or renewal was sent.
+    last_acknowledged: Option<SentAt>,
+    /// When the lease in the record expires at the latest, if every pending write is applied. A release is retried
+    /// until then.
     lease_over: Moment,
+
     in_flight: SmallVec<[WriteInFlight; MAX_IN_FLIGHT]>,
-    /// The read that resolves too many unanswered writes is in flight.
-    reading: bool,
+    /// Whether a [`Step::Read`] is in flight, which finds out which of the pending writes were applied.
+    is_reading: bool,
+    /// When the next write is due, which may be a heartbeat, a retry or the release.
     next_send: Moment,
-    /// When the write that is due but can't leave becomes a miss. [`Moment::NEVER`] if there is none.
+    /// When the write that is due, but that the driver cannot send yet, counts as a miss. [`Moment::NEVER`] if there
+    /// is no such write.
     unsent_late_at: Moment,
-    /// The next heartbeat of the absolute schedule: send to send, however long the responses take.
-    scheduled: Moment,
+    /// When the next scheduled heartbeat is due. The period counts from send to send, however long responses take.
+    next_heartbeat: Moment,
+    /// How many requests have failed or were late since the last write that was applied.
     misses: u32,
-    /// Writes that were refused since the last one that was applied.
+    /// How many writes were refused since the last write that was applied.
     refusals: u8,
-    /// A write of the claim has failed, and may have been applied.
-    is_uncertain: bool,
-    release_tried: bool,
-    /// A release has found no record, which the claim may still create.
-    release_creates: bool,
-    /// When the lease is given up, once that was announced.
-    ends: Option<Moment>,
-    /// How often followers are to read, at least, and when the claim began.
-    poll_interval: Option<(PollRequest, Moment)>,
-    /// R15: renewals are refused if an operator has asked this holder to step down. That costs nothing until then.
-    listens: bool,
-    /// What an operator has asked for.
-    asked: Option<Arc<Instructions>>,
-    /// R15: a pause after so many refuses the claim, also after the resume.
+
+    /// Whether a write of the claim has failed with an unknown outcome, so that the claim may be in the record.
+    is_claim_uncertain: bool,
+    /// Whether the release has had the one try that it gets even after the lease is over.
+    has_tried_release: bool,
+    /// Whether the release creates a released record if there is none, in order to refuse a late copy of the claim.
+    release_may_create: bool,
+
+    /// When the holder will resign, if it has announced that.
+    announced_end: Option<Moment>,
+    /// The poll interval that the holder asks of its followers, and when the claim began.
+    poll_request: Option<(PollRequest, Moment)>,
+    step_down: StepDown,
+    /// R15: how many ended pauses the candidate has seen. Any further pause refuses the claim, even after its resume.
     pauses: u64,
 }
 
@@ -158,56 +179,60 @@ impl Holder {
             pending: PendingWrites::new(claimable.expected().cloned()),
             deadlines: None,
             last_sent: None,
-            renewed: None,
+            last_acknowledged: None,
             lease_over: now,
             in_flight: SmallVec::new(),
-            reading: false,
+            is_reading: false,
             next_send: now,
             unsent_late_at: Moment::NEVER,
-            scheduled: now,
+            next_heartbeat: now,
             misses: 0,
             refusals: 0,
-            is_uncertain: false,
-            release_tried: false,
-            release_creates: false,
-            ends: None,
-            poll_interval: None,
-            listens: false,
-            asked: None,
+            is_claim_uncertain: false,
+            has_tried_release: false,
+            release_may_create: false,
+            announced_end: None,
+            poll_request: None,
+            step_down: StepDown::Ignored,
             pauses: 0,
         }
     }
 
-    /// Claims a record that was paused and resumed so many times.
+    /// Tells the claim how many times the record has been paused and resumed.
     pub(crate) fn after_pauses(self, pauses: u64) -> Self {
         Self { pauses, ..self }
     }
 
-    /// Steps down when an operator asks for it.
+    /// Lets operators ask this holder to step down.
     pub(crate) fn accepting_step_down(self) -> Self {
-        Self { listens: true, ..self }
+        Self { step_down: StepDown::NotRequested, ..self }
     }
 
     /// Asks followers to read the record at least this often, so that they notice a release without an announcement.
     pub(crate) fn polled_every(self, request: Option<PollRequest>, now: Moment) -> Self {
-        Self { poll_interval: request.map(|request| (request, now)), ..self }
+        Self { poll_request: request.map(|request| (request, now)), ..self }
     }
 
-    fn poll_at(&self, now: Moment) -> Option<Duration> {
-        let (request, since) = self.poll_interval?;
-        let every = if now.since(since) < request.lasting { Some(request.every) } else { request.afterwards };
-        // A longer one asks for nothing, and may be larger than the record can hold.
-        every.map(|every| every.min(self.timing.lease))
+    /// The poll interval that a write sent at `now` asks of followers.
+    fn requested_poll_interval(&self, now: Moment) -> Option<Duration> {
+        let (request, claimed_at) = self.poll_request?;
+        let interval = if now.since(claimed_at) < request.lasting { request.every } else { request.afterwards? };
+
+        // An interval above the lease would make no follower read sooner, and may be too large for the record.
+        Some(interval.min(self.timing.lease))
     }
 
-    /// What an operator has asked this holder for.
+    /// The request by which an operator has asked this holder to step down.
     pub(crate) fn step_down_request(&self) -> Option<&Instruction> {
-        self.asked.as_ref()?.step_down.as_ref()
+        match &self.step_down {
+            StepDown::Requested(instructions) => instructions.step_down.as_ref(),
+            StepDown::Ignored | StepDown::NotRequested => None,
+        }
     }
 
     /// Whether the election was paused when this holder was asked to step down, so that no successor can follow.
     pub(crate) fn is_asked_by_pause(&self) -> bool {
-        self.asked.as_ref().is_some_and(|asked| asked.pause.is_some())
+        matches!(&self.step_down, StepDown::Requested(instructions) if instructions.pause.is_some())
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -218,12 +243,12 @@ impl Holder {
         self.fencing_token
     }
 
-    /// The token of the term, where it does not come from the claim. Only before the lease is handed out.
+    /// Replaces the claim's fencing token by the one that was sealed. Call this only before the lease is handed out.
     pub(crate) fn set_fencing_token(&mut self, fencing_token: u64) {
         self.fencing_token = fencing_token;
     }
 
-    /// Until when this clock may believe in the lease; `None` once it is over, for good (R8).
+    /// The deadline of the lease while it is held. Once the lease has ended, this is `None` for good (R8).
     pub(crate) fn held_until(&self) -> Option<Moment> {
         match self.phase {
             Phase::Holding | Phase::Draining => self.deadline(),
@@ -231,12 +256,13 @@ impl Holder {
         }
     }
 
-    /// The deadline of the lease, also once it is over. `None` if it was never held.
+    /// The deadline of the lease, even if the lease has ended. `None` if the lease was never held.
     pub(super) fn deadline(&self) -> Option<Moment> {
-        self.deadlines.map(|until| until.held.moment())
+        self.deadlines.map(|deadlines| deadlines.held.moment())
     }
 
-    /// The deadline that the latest claim or renewal would give. Nothing may be believed until then.
+    /// The deadline that the latest claim or renewal gives if it is acknowledged. No work may rely on this moment,
+    /// because the write may fail.
     pub(super) fn deadline_if_applied(&self) -> Option<Moment> {
         self.last_sent.map(|sent| sent.0.after(self.timing.validity))
     }
@@ -247,45 +273,50 @@ impl Holder {
 
     /// The last moment at which work may still run after a forced end (R7).
     pub(crate) fn hard_deadline(&self) -> Option<Moment> {
-        self.deadlines.map(|until| until.hard.moment())
+        self.deadlines.map(|deadlines| deadlines.hard.moment())
     }
 
-    /// Heartbeats in a row that failed or were not answered in time. The first one puts the lease at risk (R5).
+    /// How many requests in a row have failed or had no response in time. The first miss puts the lease at risk (R5).
     pub(crate) fn misses(&self) -> u32 {
         self.misses
     }
 
-    /// Whether a claim that is given up may have been applied, and must be released.
+    /// Whether an unacknowledged write may have been applied. If so, a claim that is given up must be released.
     pub(crate) fn may_be_applied(&self) -> bool {
         self.pending.may_be_applied()
     }
 
-    /// Whether the answer to this write still matters. It does not once a later write, whose condition does not name
-    /// it, is acknowledged.
+    /// Whether the holder still needs the response to the write of `version`. It does not once a later write is
+    /// acknowledged, because the earlier write can't be applied any more.
     pub(crate) fn awaits(&self, version: &Version) -> bool {
-        self.in_flight.iter().any(|flight| flight.version == *version)
+        self.in_flight.iter().any(|write| write.version == *version)
     }
 
-    /// The last write that was late.
+    /// The latest send time among the writes in flight that have been counted as late.
     pub(crate) fn last_late(&self) -> Option<SentAt> {
-        self.in_flight.iter().filter(|flight| flight.late_at.is_none()).map(|flight| flight.sent).max()
+        let late_writes = self.in_flight.iter().filter(|write| write.late_at.is_none());
+        late_writes.map(|write| write.sent).max()
     }
 
-    /// Whether the answer to the read still matters. It does not once a write was settled after the read was sent.
+    /// Whether the holder still needs the response to its read. It does not if a write was acknowledged after the read
+    /// was sent.
     pub(crate) fn awaits_read(&self) -> bool {
-        self.reading
+        self.is_reading
     }
 
-    /// What every further write promises.
+    /// The timing of all further writes.
     pub(crate) fn timing(&self) -> HolderTiming {
         self.timing
     }
 
-    /// Until now or later no heartbeat is missing: the next one is due, and has its time to be answered. `None` if
-    /// nothing is sent without a request.
+    /// The earliest moment at which the next heartbeat can count as late. `None` before the claim is acknowledged, and
+    /// for a lease that is renewed only on demand.
     pub(crate) fn overdue_at(&self) -> Option<Moment> {
-        let due = self.renewed?.0.after(self.timing.heartbeat);
-        (self.timing.renewal == Renewal::Scheduled).then(|| due.after(self.timing.late))
+        let due = self.last_acknowledged?.0.after(self.timing.heartbeat);
+        match self.timing.renewal {
+            Renewal::Scheduled => Some(due.after(self.timing.late)),
+            Renewal::OnDemand => None,
+        }
     }
 
     /// Whether another write may be sent beside those in flight (R11).
@@ -293,122 +324,188 @@ impl Holder {
         self.in_flight.len() < MAX_IN_FLIGHT
     }
 
-    /// Until when the answer to such a write, sent at `sent`, is of use. A later answer extends nothing.
+    /// Until when the driver should wait for the response to a write of this `kind` that was sent at `sent`.
     pub(crate) fn useful_until(&self, kind: WriteKind, sent: SentAt) -> Moment {
-        let validity = sent.0.after(self.timing.validity);
+        // A response after this moment would grant a lease that is already over.
+        let validity_ends = sent.0.after(self.timing.validity);
         match kind {
-            WriteKind::Claim { .. } | WriteKind::Renew => validity,
-            // A release that is sent when the lease is already over may be answered too.
-            WriteKind::Release => validity.min(self.lease_over.max(sent.0.after(self.timing.late))),
+            WriteKind::Claim { .. } | WriteKind::Renew => validity_ends,
+            WriteKind::Release => {
+                // A release gets the usual time for its response even if it is sent when the lease is over.
+                let late_at = sent.0.after(self.timing.late);
+                validity_ends.min(self.lease_over.max(late_at))
+            }
         }
     }
 
-    /// The write that [`Step::Send`] asked for can't leave yet. Returns when to [`step`](Self::step) again at the
-    /// latest. Its lease will count from the moment at which it does leave, so the wait shortens only the lease before.
+    /// Reports that the driver cannot yet send the write that [`Step::Send`] asked for. Returns when to
+    /// [`step`](Self::step) again at the latest.
+    ///
+    /// The write's lease will count from the moment at which it is really sent, so the delay uses up only the current
+    /// lease.
     pub(crate) fn on_send_delayed(&mut self, now: Moment) -> Moment {
         self.unsent_late_at = self.unsent_late_at.min(now.after(self.timing.late));
         self.timers().fold(self.unsent_late_at, Moment::min)
     }
 
-    /// Whether a write has been held up until it is late.
+    /// Whether a write has waited so long to be sent that it counts as a miss.
     pub(crate) fn is_unsent_write_late(&self, now: Moment) -> bool {
         now >= self.unsent_late_at
     }
 
-    /// What to do now. Ends the lease itself when the deadline has passed.
+    /// Returns what the driver must do now. Also ends the lease if its deadline has passed.
     pub(crate) fn step(&mut self, now: Moment) -> Step {
         let before = self.phase;
         self.expire(now);
-        self.note_late(now);
+        self.count_late_writes(now);
+
         let step = match self.phase {
-            Phase::Claiming | Phase::Holding | Phase::Draining => {
-                let blocked = self.reading || !self.can_send_write();
-                if blocked || now < self.next_send {
-                    let next_send = if blocked { None } else { Some(self.next_send) };
-                    self.wait_for(next_send)
-                } else if self.pending.is_full() {
-                    Step::Read
-                } else {
-                    Step::Send
-                }
-            }
+            Phase::Claiming | Phase::Holding | Phase::Draining => self.step_claim_or_renewal(now),
             Phase::Releasing => self.step_release(now),
             Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => Step::Idle,
         };
         if step != Step::Send {
             self.unsent_late_at = Moment::NEVER;
         }
-        self.check(before);
+
+        self.check_invariants(before);
         step
     }
 
-    /// Until the clock decides something: a write is due, a write is late, or the lease ends.
-    fn wait_for(&self, next_send: Option<Moment>) -> Step {
-        self.timers().chain(next_send).min().map_or(Step::Idle, Step::Wait)
-    }
-
-    fn timers(&self) -> impl Iterator<Item = Moment> {
-        self.in_flight.iter().filter_map(|flight| flight.late_at).chain(self.held_until())
-    }
-
-    /// R7: a release is retried until it is confirmed or the lease is over. It is tried at least once, however late,
-    /// because its condition names only versions of this acquisition.
-    fn step_release(&mut self, now: Moment) -> Step {
-        if self.release_tried && self.in_flight.is_empty() && now >= self.lease_over {
-            self.phase = Phase::Ended(ReleaseOutcome::Unknown);
-            Step::Idle
-        } else if !self.can_send_write() || (self.release_tried && now >= self.lease_over) {
-            self.wait_for(None)
+    fn step_claim_or_renewal(&self, now: Moment) -> Step {
+        if self.is_reading || !self.can_send_write() {
+            self.wait(None)
         } else if now < self.next_send {
-            self.wait_for(Some(self.next_send))
+            self.wait(Some(self.next_send))
+        } else if self.pending.is_full() {
+            Step::Read
         } else {
             Step::Send
         }
     }
 
-    /// R5: a write that is not answered in time is a miss, and neither a loss nor a success.
-    fn note_late(&mut self, now: Moment) {
+    /// R7: a release is retried until it is confirmed or the lease is over. It is tried at least once, however late.
+    /// That is safe, because its condition accepts only versions of this acquisition.
+    fn step_release(&mut self, now: Moment) -> Step {
+        let is_out_of_time = self.has_tried_release && now >= self.lease_over;
+        if is_out_of_time && self.in_flight.is_empty() {
+            self.phase = Phase::Ended(ReleaseOutcome::Unknown);
+            return Step::Idle;
+        }
+
+        if is_out_of_time || !self.can_send_write() {
+            self.wait(None)
+        } else if now < self.next_send {
+            self.wait(Some(self.next_send))
+        } else {
+            Step::Send
+        }
+    }
+
+    /// Waits until `next_send`, or until one of the [`timers`](Self::timers) if that comes first.
+    fn wait(&self, next_send: Option<Moment>) -> Step {
+        match self.timers().chain(next_send).min() {
+            Some(earliest) => Step::Wait(earliest),
+            None => Step::Idle,
+        }
+    }
+
+    /// The moments at which a write in flight becomes late, and at which the lease ends.
+    fn timers(&self) -> impl Iterator<Item = Moment> {
+        self.in_flight.iter().filter_map(|write| write.late_at).chain(self.held_until())
+    }
+
+    /// R5: a write that has no response in time is a miss, which is neither a loss nor a success.
+    fn count_late_writes(&mut self, now: Moment) {
         if self.is_unsent_write_late(now) {
             self.unsent_late_at = Moment::NEVER;
             self.misses = self.misses.saturating_add(1);
-            // Otherwise a release that never leaves would have no end.
-            self.release_tried |= self.phase == Phase::Releasing;
+            // A release that can't be sent counts as tried. Otherwise the holder could wait to send it for ever.
+            if self.phase == Phase::Releasing {
+                self.has_tried_release = true;
+            }
         }
-        for flight in &mut self.in_flight {
-            if flight.late_at.is_some_and(|at| now >= at) {
-                flight.late_at = None;
+
+        for write in &mut self.in_flight {
+            if write.late_at.is_some_and(|late_at| now >= late_at) {
+                write.late_at = None;
                 self.misses = self.misses.saturating_add(1);
             }
         }
     }
 
-    /// R8: a lease is over at its deadline, whatever an answer says later.
+    /// R8: ends the lease if its deadline has passed. No later response can undo that.
     pub(crate) fn expire(&mut self, now: Moment) {
-        let live = matches!(self.phase, Phase::Holding | Phase::Draining);
-        if live && self.deadlines.is_some_and(|until| now >= until.held.moment()) {
+        if self.held_until().is_some_and(|deadline| now >= deadline) {
             self.phase = Phase::Lost(Loss::Deadline);
         }
     }
 
-    /// The clock went back, and how much time has passed is unknown. No deadline can be trusted, so nothing is held, work
-    /// has no time left, and no answer to a write in flight changes that (R8, R9).
+    /// Reports that the clock went back, so that the elapsed time is unknown and no deadline can be trusted. The lease
+    /// ends, its work gets no time to drain, and no response to a write in flight changes that (R8, R9).
     pub(crate) fn clock_went_back(&mut self, now: Moment) {
         let before = self.phase;
         match self.phase {
             Phase::Holding | Phase::Draining => self.phase = Phase::Lost(Loss::ClockWentBack),
-            // The claim may be in the record, and no work depends on it yet.
+            // The claim may be in the record. No work depends on it yet, so it is released at once.
             Phase::Claiming if self.may_be_applied() => self.phase = Phase::Releasing,
             Phase::Claiming | Phase::Refused | Phase::Lost(_) | Phase::Releasing | Phase::Ended(_) => {}
         }
-        self.deadlines = self.deadlines.map(|_| Deadlines::passed(now));
+
+        if let Some(deadlines) = &mut self.deadlines {
+            *deadlines = Deadlines::passed(now);
+        }
         self.next_send = now;
         self.lease_over = now.after(self.timing.lease);
-        self.check(before);
+
+        self.check_invariants(before);
     }
 
     /// Makes the write that [`Step::Send`] asked for. `version` must never have been used before.
     pub(crate) fn begin(&mut self, sent: SentAt, version: Version) -> Write {
-        let kind = match self.phase {
+        let kind = self.next_write_kind();
+        let is_release = kind == WriteKind::Release;
+        let may_create = self.pending.expected().is_none() && (!is_release || self.release_may_create);
+        let withdrawn_fencing_token = if may_create && is_release { Some(self.fencing_token) } else { None };
+        // R15: once the holder has seen a request to step down, its renewals ignore that request. Otherwise it could
+        // not renew the lease while its work drains.
+        let unless_asked = kind == WriteKind::Renew && matches!(self.step_down, StepDown::NotRequested);
+
+        let accepted_versions = self.pending.begin(&version, sent, self.timing);
+        let late_at = Some(sent.0.after(self.timing.late));
+        self.in_flight.push(WriteInFlight { version: version.clone(), kind, may_create, sent, late_at });
+        self.unsent_late_at = Moment::NEVER;
+        self.schedule_next_write(sent);
+
+        if is_release {
+            self.has_tried_release = true;
+        } else {
+            self.last_sent = Some(sent);
+            self.lease_over = self.lease_over.max(sent.0.after(self.timing.lease));
+            // R1: a write that shortens the lease counts from its send, because it may be applied although its
+            // response is lost.
+            if let Some(deadlines) = &mut self.deadlines {
+                *deadlines = deadlines.earlier(Deadlines::from_send(sent, self.timing));
+            }
+        }
+
+        invariant!(accepted_versions.contains(&version), "R3: the condition of a write names its own version");
+        self.check_invariants(self.phase);
+        Write {
+            kind,
+            version,
+            accepted_versions,
+            or_absent: may_create,
+            withdrawn_fencing_token,
+            unless_asked,
+            pauses: self.pauses,
+            lease: self.timing.lease,
+            plan: self.plan(sent),
+        }
+    }
+
+    fn next_write_kind(&self) -> WriteKind {
+        match self.phase {
             Phase::Claiming => WriteKind::Claim { fencing_token: self.fencing_token },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             Phase::Releasing => WriteKind::Release,
@@ -416,300 +513,358 @@ impl Holder {
                 invariant!(false, "a holder that was refused, or has lost or ended its lease, asks for no write");
                 WriteKind::Release
             }
-        };
-        let or_absent = self.pending.expected().is_none() && (kind != WriteKind::Release || self.release_creates);
-        let withdrawn_fencing_token = (or_absent && kind == WriteKind::Release).then_some(self.fencing_token);
-        let accepted_versions = self.pending.begin(&version, sent, self.timing);
-        self.sent(WriteInFlight {
-            version: version.clone(),
-            kind,
-            creates: or_absent,
-            sent,
-            late_at: Some(sent.0.after(self.timing.late)),
-        });
-        match kind {
-            WriteKind::Release => self.release_tried = true,
-            WriteKind::Claim { .. } | WriteKind::Renew => {
-                self.last_sent = Some(sent);
-                self.lease_over = self.lease_over.max(sent.0.after(self.timing.lease));
-                // R1: a shorter lease counts from its send, since it may be applied although its answer is lost.
-                if let Some(until) = &mut self.deadlines {
-                    *until = until.earlier(Deadlines::from_send(sent, self.timing));
-                }
-            }
-        }
-        let plan = Plan {
-            heartbeat: (self.timing.renewal == Renewal::Scheduled).then_some(self.timing.heartbeat),
-            // While work drains, followers read often, because a release is near.
-            ending: match self.phase {
-                Phase::Draining => Some(Duration::ZERO),
-                _ => self.ends.map(|ends| ends.since(sent.0)),
-            },
-            poll_interval: self.poll_at(sent.0),
-        };
-        // R15: once it was heard, a request refuses nothing more. Otherwise the lease could not be renewed.
-        let unless_asked = self.listens && self.asked.is_none() && kind == WriteKind::Renew;
-        let (pauses, lease) = (self.pauses, self.timing.lease);
-        invariant!(accepted_versions.contains(&version), "R3: the condition of a write names its own version");
-        self.check(self.phase);
-        Write {
-            kind,
-            version,
-            accepted_versions,
-            or_absent,
-            withdrawn_fencing_token,
-            unless_asked,
-            pauses,
-            lease,
-            plan,
         }
     }
 
-    /// A write leaves. The next one follows on schedule, whether or not this one is answered by then (R11).
-    fn sent(&mut self, flight: WriteInFlight) {
-        let sent = flight.sent.0;
-        self.in_flight.push(flight);
-        self.unsent_late_at = Moment::NEVER;
-        self.next_send = match (self.phase, self.timing.renewal) {
-            (Phase::Holding | Phase::Draining, Renewal::OnDemand) => Moment::NEVER,
+    /// What a write that is sent at `sent` tells followers about the holder's next writes.
+    fn plan(&self, sent: SentAt) -> Plan {
+        let heartbeat = match self.timing.renewal {
+            Renewal::Scheduled => Some(self.timing.heartbeat),
+            Renewal::OnDemand => None,
+        };
+        let ending = match self.phase {
+            // The release may come at any moment of a drain, so followers should read often.
+            Phase::Draining => Some(Duration::ZERO),
+            _ => self.announced_end.map(|end| end.since(sent.0)),
+        };
+
+        Plan { heartbeat, ending, poll_interval: self.requested_poll_interval(sent.0) }
+    }
+
+    /// R11: the next write is due on schedule, whether or not the write sent at `sent` has a response by then.
+    fn schedule_next_write(&mut self, sent: SentAt) {
+        match (self.phase, self.timing.renewal) {
+            (Phase::Holding | Phase::Draining, Renewal::OnDemand) => self.next_send = Moment::NEVER,
             (Phase::Holding | Phase::Draining, Renewal::Scheduled) => {
-                self.scheduled = self.scheduled.next_after(sent, self.timing.heartbeat);
-                self.scheduled
+                self.next_heartbeat = self.next_heartbeat.next_after(sent.0, self.timing.heartbeat);
+                self.next_send = self.next_heartbeat;
             }
-            _ => sent.after(self.timing.heartbeat),
-        };
+            // A claim or a release that has no response is repeated after one heartbeat period.
+            _ => self.next_send = sent.0.after(self.timing.heartbeat),
+        }
     }
 
-    /// What every further write promises. A shorter lease counts from its first send, a longer one from its
-    /// acknowledgement (R1).
+    /// Sets the timing of all further writes. A shorter lease counts from its first send, and a longer one only once
+    /// it is acknowledged (R1).
     pub(crate) fn set_timing(&mut self, timing: HolderTiming) {
         self.timing = timing;
     }
 
-    /// Sends the next heartbeat now instead of on schedule.
+    /// Makes the next heartbeat due now instead of on schedule.
     pub(crate) fn renew_now(&mut self, now: Moment) {
         self.next_send = self.next_send.min(now);
     }
 }
 
-/// The first pause after a failed write. It doubles, up to a quarter of the heartbeat; for a release, which saves no
-/// lease, up to the heartbeat.
+/// The base of the backoff after a failed write, which doubles with each miss.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Lost responses and an operator's request explain so many refusals in a row. Further ones are retried as failures are.
+/// Lost responses and an operator's request can cause this many refusals in a row, so those writes are repeated at
+/// once. After further refusals the holder backs off, as it does after failures.
 const EXPLAINED_REFUSALS: u8 = 4;
 
-/// What an answer of the store says of the lease: won, still held, or lost. [`Holder::settle`] is where a lease becomes
-/// held.
+/// Whether a failed request adds to the count of misses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Miss {
+    New,
+    /// The write was counted when it became late, before it failed.
+    AlreadyCounted,
+}
+
+/// What a response proves about the lease: that it is won, still held, or lost. A lease becomes held only through
+/// [`Holder::settle`].
 impl Holder {
-    /// The answer to the write of this version. `jitter`, in `0.0..1.0`, spreads the retries of many clients.
+    /// Handles the response to the write of `version`. `jitter`, in `0.0..1.0`, spreads the retries of many clients.
     pub(crate) fn on_response(&mut self, version: &Version, response: &Response, now: Moment, jitter: f64) {
-        // The answer to a write that is not awaited any more is older than what is known.
-        let Some(index) = self.in_flight.iter().position(|flight| flight.version == *version) else { return };
-        let flight = self.in_flight.remove(index);
+        // If the write is no longer awaited, its response is older than what the holder knows.
+        let Some(index) = self.in_flight.iter().position(|write| write.version == *version) else { return };
+        let write = self.in_flight.remove(index);
         let before = self.phase;
         self.expire(now);
+
         match response {
-            Response::Applied => self.on_applied(&flight, now, jitter),
-            // R4: one of two creating claims was applied. The record that refused the other one may have existed before
-            // and have been deleted since. If it exists now, the next renewal finds it.
-            Response::Refused(seen) if flight.creates && self.held_until().is_some() && !self.wrote(seen) => {}
-            // R7: this release has overtaken a claim that creates the record. The next one leaves the record as the two
-            // would have in their order, which refuses the claim however late it arrives.
-            Response::Refused(ReadResult::Absent) if !flight.creates && self.takes_creation_back() => {
-                self.release_creates = true;
-                self.release_tried = false;
-                self.next_send = now;
-            }
-            Response::Refused(seen) => {
-                self.on_record_seen(seen, now, jitter);
-                self.refusals = self.refusals.saturating_add(1);
-                if self.refusals > EXPLAINED_REFUSALS && self.next_send <= now {
-                    self.on_miss(true, now, jitter);
-                }
-            }
+            Response::Applied => self.on_applied(&write, now, jitter),
+            Response::Refused(seen) => self.on_refused(&write, seen, now, jitter),
             Response::Unknown => {
-                self.is_uncertain = true;
-                self.on_miss(flight.late_at.is_some(), now, jitter);
+                self.is_claim_uncertain = true;
+                let miss = if write.late_at.is_some() { Miss::New } else { Miss::AlreadyCounted };
+                self.on_miss(miss, now, jitter);
             }
         }
-        self.is_uncertain &= self.phase == Phase::Claiming;
+
+        if self.phase != Phase::Claiming {
+            self.is_claim_uncertain = false;
+        }
         if self.in_flight.is_empty() {
             self.pending.forget_overwritten();
         }
-        self.check(before);
+        self.check_invariants(before);
     }
 
-    /// The store has rejected every attempt at the write of this version. That is a miss, which has left nothing behind.
+    /// Reports that the store has rejected every attempt at the write of `version`. That is a miss, but the write was
+    /// certainly not applied, so it does not make the claim uncertain.
     pub(crate) fn on_rejection(&mut self, version: &Version, now: Moment, jitter: f64) {
-        let was_uncertain = self.is_uncertain;
+        let was_uncertain = self.is_claim_uncertain;
         self.on_response(version, &Response::Unknown, now, jitter);
-        self.is_uncertain &= was_uncertain;
+        if !was_uncertain {
+            self.is_claim_uncertain = false;
+        }
     }
 
-    /// [`Step::Read`] is on its way.
+    /// Reports that the driver is sending the read that [`Step::Read`] asked for.
     pub(crate) fn begin_read(&mut self) {
-        self.reading = true;
+        self.is_reading = true;
     }
 
-    /// What the read showed, `None` if it failed.
+    /// Handles the result of the read. `seen` is `None` if the read failed.
     pub(crate) fn on_read(&mut self, seen: Option<&ReadResult>, now: Moment, jitter: f64) {
         self.expire(now);
-        if !std::mem::take(&mut self.reading) {
+        if !self.is_reading {
             return;
         }
+        self.is_reading = false;
+
+        // After a read, conditions accept only the latest pending writes. Earlier writes are still remembered, so if a
+        // refusal shows the version of one, the holder recognises that version as its own (R4).
         let before = self.phase;
-        // After a read, conditions name only the latest writes. Earlier ones are still remembered, and a refusal that
-        // shows one of them is adopted (R4).
         match seen {
-            Some(ReadResult::Absent) if self.phase == Phase::Claiming && self.pending.expected().is_none() => {
-                self.on_expected(now)
-            }
-            Some(seen) if self.phase == Phase::Claiming && self.shows_expected(seen) => self.on_expected(now),
+            Some(seen) if self.phase == Phase::Claiming && self.is_as_expected(seen) => self.on_record_unchanged(now),
             Some(seen) => self.on_record_seen(seen, now, jitter),
-            None => self.on_miss(true, now, jitter),
+            None => self.on_miss(Miss::New, now, jitter),
         }
-        self.check(before);
+        self.check_invariants(before);
     }
 
-    fn on_applied(&mut self, flight: &WriteInFlight, now: Moment, jitter: f64) {
-        if let Some(index) = self.pending.find(&flight.version) {
+    fn on_applied(&mut self, write: &WriteInFlight, now: Moment, jitter: f64) {
+        if let Some(index) = self.pending.find(&write.version) {
             self.settle(index, now, jitter);
         }
         self.misses = 0;
         self.refusals = 0;
-        // An acquisition that was abandoned meanwhile has ended, and stays ended.
-        if flight.kind == WriteKind::Release && self.phase == Phase::Releasing {
+
+        // If the acquisition was abandoned while its release was in flight, it keeps that outcome.
+        if write.kind == WriteKind::Release && self.phase == Phase::Releasing {
             self.phase = Phase::Ended(ReleaseOutcome::Released);
         }
     }
 
-    /// The pending write at `index` is, or was, the record's current version: the lease is won or extended by it.
+    /// Handles a write whose condition has failed. `seen` is the record that refused it.
+    fn on_refused(&mut self, write: &WriteInFlight, seen: &ReadResult, now: Moment, jitter: f64) {
+        // R4: the holder sent two claims that create the record, and the other claim has won the lease. The record that
+        // refused this claim may have been deleted before that, so it proves no loss. If it is the current record, the
+        // next renewal finds it.
+        if write.may_create && self.held_until().is_some() && !self.is_own_record(seen) {
+            return;
+        }
+
+        // R7: this release has overtaken the claim that creates the record. The next release creates a released record,
+        // as if both had arrived in order. That record refuses the claim, however late the claim arrives.
+        if matches!(seen, ReadResult::Absent) && !write.may_create && self.is_releasing_creating_claim() {
+            self.release_may_create = true;
+            self.has_tried_release = false;
+            self.next_send = now;
+            return;
+        }
+
+        self.on_record_seen(seen, now, jitter);
+        self.refusals = self.refusals.saturating_add(1);
+        let retries_at_once = self.next_send <= now;
+        if retries_at_once && self.refusals > EXPLAINED_REFUSALS {
+            self.on_miss(Miss::New, now, jitter);
+        }
+    }
+
+    /// Acknowledges the pending write at `index`, whose version a response has shown in the record. That write wins or
+    /// extends the lease, unless the lease has ended.
     fn settle(&mut self, index: usize, now: Moment, jitter: f64) {
-        let is_later = |flight: &WriteInFlight| self.pending.find(&flight.version).is_some_and(|place| place > index);
-        let awaited = self.in_flight.iter().any(is_later);
-        let Some(settled) = self.pending.settle(index, awaited) else { return };
-        // Earlier writes can't be applied any more. A read in flight may show a version that is overwritten by now,
-        // which must not be taken for another client's.
+        let is_later = |write: &WriteInFlight| self.pending.find(&write.version).is_some_and(|other| other > index);
+        let has_later_in_flight = self.in_flight.iter().any(is_later);
+        let Some(settled) = self.pending.settle(index, has_later_in_flight) else { return };
+
+        // Earlier writes can't be applied any more, so their responses are not needed. A read in flight is ignored too:
+        // it may show a version that is overwritten by now, which the holder would take for another client's.
         let pending = &self.pending;
-        self.in_flight.retain(|flight| pending.find(&flight.version).is_some());
-        self.reading = false;
-        // R1: the deadline counts from the send of the write, never from its answer.
-        let until = Deadlines::from_send(settled.sent, settled.timing);
+        self.in_flight.retain(|write| pending.find(&write.version).is_some());
+        self.is_reading = false;
+
+        // R1: the deadlines count from the send of the write, never from its response.
+        let granted = Deadlines::from_send(settled.sent, settled.timing);
         match self.phase {
-            Phase::Claiming | Phase::Holding | Phase::Draining => {
-                // R1: later writes may still be applied, and may promise a shorter lease.
-                let open = self.pending.open().iter();
-                let until = open.fold(until, |until, open| until.earlier(Deadlines::from_send(open.sent, open.timing)));
-                self.deadlines = Some(until);
-                self.renewed = Some(settled.sent);
-                let open = self.pending.open().iter().map(|open| open.sent.0.after(open.timing.lease));
-                self.lease_over = open.fold(settled.sent.0.after(settled.timing.lease), Moment::max);
-                self.schedule_heartbeat(now, jitter);
-                if self.phase == Phase::Claiming {
-                    // R1: a claim whose validity is over when it is answered is not handed out. No work depends on it,
-                    // so it is released at once.
-                    self.phase = if now < until.held.moment() { Phase::Holding } else { Phase::Releasing };
-                    self.next_send = if self.phase == Phase::Holding { self.next_send } else { now };
-                }
-                self.expire(now);
-            }
-            // R8: a late answer to a heartbeat shows which version to release, and revives nothing.
+            Phase::Claiming | Phase::Holding | Phase::Draining => self.extend_lease(&settled, granted, now, jitter),
+            // R8: a response after the end of the lease only shows which version to release, and revives nothing.
             Phase::Lost(_) | Phase::Releasing | Phase::Refused | Phase::Ended(_) => {}
         }
     }
 
-    /// The next heartbeat of the absolute schedule `t0 + k H` that lies in the future.
+    /// Begins or extends the lease by the acknowledged write `settled`, up to the deadlines that it has `granted`.
+    fn extend_lease(&mut self, settled: &PendingWrite, granted: Deadlines, now: Moment, jitter: f64) {
+        // R1: later writes may still be applied, and may set a shorter or a longer lease.
+        let mut deadlines = granted;
+        let mut lease_over = settled.sent.0.after(settled.timing.lease);
+        for later in self.pending.open() {
+            deadlines = deadlines.earlier(Deadlines::from_send(later.sent, later.timing));
+            lease_over = lease_over.max(later.sent.0.after(later.timing.lease));
+        }
+
+        self.deadlines = Some(deadlines);
+        self.lease_over = lease_over;
+        self.last_acknowledged = Some(settled.sent);
+        self.schedule_heartbeat(now, jitter);
+
+        if self.phase == Phase::Claiming {
+            if now < deadlines.held.moment() {
+                self.phase = Phase::Holding;
+            } else {
+                // R1: the claim's validity was over before its response came, so the lease is not handed out. No work
+                // depends on it, so it is released at once.
+                self.phase = Phase::Releasing;
+                self.next_send = now;
+            }
+        }
+        self.expire(now);
+    }
+
+    /// Sets when the next heartbeat is due, after a write was acknowledged. Heartbeats follow a fixed schedule, which
+    /// begins when the claim is acknowledged.
     fn schedule_heartbeat(&mut self, now: Moment, jitter: f64) {
         if self.timing.renewal == Renewal::OnDemand {
             self.next_send = Moment::NEVER;
             return;
         }
+
         if self.phase == Phase::Claiming {
-            // Locks acquired at the same moment must not renew at the same moment for ever. So the first heartbeat
-            // comes up to half a period early, but not before a slow claim has been answered.
+            // Locks that are acquired together must not renew together for ever. So the first heartbeat comes up to
+            // half a period early, but after the response to a slow claim.
+            let period = self.timing.heartbeat;
             let sent = self.last_sent.map_or(now, |sent| sent.0);
-            let left = self.timing.heartbeat.saturating_sub(now.since(sent).saturating_add(Duration::from_nanos(1)));
-            let early = self.timing.heartbeat.mul_f64(0.5 * jitter.clamp(0.0, 1.0)).min(left);
-            self.scheduled = sent.before(early).next_after(sent, self.timing.heartbeat);
+            let elapsed = now.since(sent).saturating_add(Duration::from_nanos(1));
+            let rest_of_period = period.saturating_sub(elapsed);
+            let early_by = period.mul_f64(0.5 * jitter.clamp(0.0, 1.0)).min(rest_of_period);
+            self.next_heartbeat = sent.before(early_by).next_after(sent, period);
         }
-        // After the claim only sends move the schedule. A heartbeat off the schedule leaves the next one where it is:
-        // otherwise a few of them would put it off past the deadline. A heartbeat that had to wait for room is overdue,
-        // and sent at once.
-        self.next_send = self.scheduled;
+
+        // After the claim, responses never move the schedule. If each extra heartbeat postponed the next scheduled one,
+        // a few of them could postpone it past the deadline. A heartbeat that became due while two writes were in
+        // flight is therefore sent at once.
+        self.next_send = self.next_heartbeat;
     }
 
-    /// The record as it is, shown by a refused write or by a read.
+    /// Handles the record that a refused write or a read has shown.
     fn on_record_seen(&mut self, seen: &ReadResult, now: Moment, jitter: f64) {
         let found = match seen {
-            ReadResult::Absent if self.pending.expected().is_none() && self.phase == Phase::Claiming => {
-                return self.on_miss(true, now, jitter);
-            }
-            ReadResult::Absent | ReadResult::Malformed => return self.on_other_holder(Loss::RecordGone),
             ReadResult::Record(found) => found,
+            // The claim may create the record, so the absence is no reason to give up.
+            ReadResult::Absent if self.phase == Phase::Claiming && self.pending.expected().is_none() => {
+                self.on_miss(Miss::New, now, jitter);
+                return;
+            }
+            ReadResult::Absent | ReadResult::Malformed => {
+                self.on_record_lost(Loss::RecordGone);
+                return;
+            }
         };
-        let mine = self.pending.find(&found.version);
-        if mine.is_some() || self.pending.expected() == Some(&found.version) {
-            self.hear(found);
+
+        if let Some(index) = self.pending.find(&found.version) {
+            self.note_step_down_request(found);
+            self.on_pending_version_seen(index, found, now, jitter);
+        } else if self.pending.expected() == Some(&found.version) {
+            self.note_step_down_request(found);
+            self.on_expected_version_seen(found, now, jitter);
+        } else if self.pending.has_overwritten(&found.version) {
+            // R4: this acquisition wrote that version and has overwritten it since, so the response is out of date.
+        } else if self.is_of_earlier_term(found) {
+            self.on_record_lost(Loss::TokenRegressed);
+        } else {
+            self.on_record_lost(Loss::TakenOver);
         }
-        match mine {
-            // The answer to this acquisition's own release was lost.
-            Some(_) if found.released && self.phase == Phase::Releasing => {
-                self.phase = Phase::Ended(ReleaseOutcome::Released)
+    }
+
+    /// Handles a record that has the version of the pending write at `index`, which was therefore applied.
+    fn on_pending_version_seen(&mut self, index: usize, found: &ObservedRecord, now: Moment, jitter: f64) {
+        if found.released {
+            if self.phase == Phase::Releasing {
+                // An earlier release of this acquisition was applied, but its response was lost.
+                self.phase = Phase::Ended(ReleaseOutcome::Released);
+            } else {
+                // R3: another client has marked the record released, which forces this holder to step down.
+                self.on_record_lost(Loss::ReleasedByAnother);
             }
-            // R3: another client marked the record released, which forces this holder to step down.
-            Some(_) if found.released => self.on_other_holder(Loss::ReleasedByAnother),
-            // R4: a failed condition is no proof of loss. This acquisition wrote the version, so it is adopted.
-            Some(index) => {
-                self.settle(index, now, jitter);
-                // R7: a release that did not name this version was no try, even if the lease is over.
-                self.release_tried &= self.refusals > EXPLAINED_REFUSALS;
-                // A renewal in flight does what this one was to do.
-                if self.in_flight.is_empty() || self.phase == Phase::Releasing {
-                    self.next_send = now;
-                }
-            }
-            None if self.pending.expected() == Some(&found.version) => match self.phase {
+            return;
+        }
+
+        // R4: a failed condition is no proof of a loss. This acquisition wrote the version, so that write counts.
+        self.settle(index, now, jitter);
+
+        // R7: if a release was refused, its condition lacked this version. So the release gets another try even if the
+        // lease is over, unless refusals keep coming.
+        if self.refusals <= EXPLAINED_REFUSALS {
+            self.has_tried_release = false;
+        }
+
+        // Send the next write at once, unless a renewal is already in flight.
+        if self.in_flight.is_empty() || self.phase == Phase::Releasing {
+            self.next_send = now;
+        }
+    }
+
+    /// Handles a record that still has the last acknowledged version, or the version that the claim is to replace.
+    fn on_expected_version_seen(&mut self, found: &ObservedRecord, now: Moment, jitter: f64) {
+        if self.phase == Phase::Claiming {
+            if found.is_paused() || found.pauses() > self.pauses {
                 // R15: an operator has paused the record. That refuses every copy of this claim, however late.
-                Phase::Claiming if found.is_paused() || found.pauses() > self.pauses => self.phase = Phase::Refused,
-                Phase::Claiming => self.on_miss(true, now, jitter),
-                _ if found.released => self.on_other_holder(Loss::ReleasedByAnother),
-                _ => self.on_expected(now),
-            },
-            // R4: this acquisition wrote that version too and has overwritten it since. The answer is older than what
-            // is known.
-            None if self.pending.has_overwritten(&found.version) => {}
-            None if self.is_of_an_earlier_term(found) => self.on_other_holder(Loss::TokenRegressed),
-            None => self.on_other_holder(Loss::TakenOver),
+                self.phase = Phase::Refused;
+            } else {
+                self.on_miss(Miss::New, now, jitter);
+            }
+        } else if found.released {
+            self.on_record_lost(Loss::ReleasedByAnother);
+        } else {
+            self.on_record_unchanged(now);
         }
     }
 
-    /// R15: a request under a version of this acquisition was written during its term, because its claim has removed all
-    /// earlier ones. A claim that is not acknowledged may still show one for the term before.
-    fn hear(&mut self, found: &ObservedRecord) {
-        if self.listens && self.asked.is_none() && self.held_until().is_some() {
-            self.asked = found.instructions.clone().filter(|_| found.step_down().is_some());
+    /// R15: remembers a request to step down, if `found` has one.
+    ///
+    /// The claim removes all earlier requests, so a request beside a version of this acquisition is meant for this
+    /// term. Until the claim is acknowledged, the record may still show a request for the previous term.
+    fn note_step_down_request(&mut self, found: &ObservedRecord) {
+        if matches!(self.step_down, StepDown::NotRequested)
+            && self.held_until().is_some()
+            && let Some(instructions) = &found.instructions
+            && instructions.step_down.is_some()
+        {
+            self.step_down = StepDown::Requested(Arc::clone(instructions));
         }
     }
 
-    fn takes_creation_back(&self) -> bool {
+    /// Whether the holder is releasing an unacknowledged claim that would create the record.
+    fn is_releasing_creating_claim(&self) -> bool {
         self.phase == Phase::Releasing && self.pending.expected().is_none()
     }
 
-    /// Whether this acquisition wrote what was found.
-    fn wrote(&self, seen: &ReadResult) -> bool {
+    /// Whether the record has the expected version, or that of a pending write.
+    fn is_own_record(&self, seen: &ReadResult) -> bool {
         let ReadResult::Record(found) = seen else { return false };
         self.pending.find(&found.version).is_some() || self.pending.expected() == Some(&found.version)
     }
 
-    /// R6: tokens rise with every takeover. A lower one, written by this crate, was restored by hand.
-    fn is_of_an_earlier_term(&self, found: &ObservedRecord) -> bool {
-        found.writer == Writer::Ours
-            && found.fencing_token.is_some_and(|fencing_token| fencing_token < self.fencing_token)
+    /// Whether the record has the expected version, or is absent where the claim is to create it.
+    fn is_as_expected(&self, seen: &ReadResult) -> bool {
+        match seen {
+            ReadResult::Record(found) => self.pending.expected() == Some(&found.version),
+            ReadResult::Absent => self.pending.expected().is_none(),
+            ReadResult::Malformed => false,
+        }
     }
 
-    /// The record is not this acquisition's any more.
-    fn on_other_holder(&mut self, loss: Loss) {
+    /// R6: fencing tokens rise with every takeover. So if this crate wrote the record with a lower fencing token than
+    /// the holder's, somebody has restored an old copy of the record.
+    fn is_of_earlier_term(&self, found: &ObservedRecord) -> bool {
+        found.writer == Writer::Ours && found.fencing_token.is_some_and(|found| found < self.fencing_token)
+    }
+
+    /// Ends the claim, the lease or the release, because the record does not belong to this acquisition.
+    fn on_record_lost(&mut self, loss: Loss) {
         self.phase = match self.phase {
             Phase::Claiming => Phase::Refused,
             Phase::Holding | Phase::Draining => Phase::Lost(loss),
@@ -718,73 +873,83 @@ impl Holder {
         };
     }
 
-    /// R5: a write without an answer is neither lost nor applied. It is retried soon, and the deadline stays where it
-    /// was. `counts`: it was not counted as late before.
-    fn on_miss(&mut self, counts: bool, now: Moment, jitter: f64) {
-        self.misses = self.misses.saturating_add(u32::from(counts));
-        let cap = if self.phase == Phase::Releasing { self.timing.heartbeat } else { self.timing.heartbeat / 4 };
-        self.next_send = now.after(Backoff { first: FIRST_BACKOFF, longest: cap }.pause(self.misses, jitter));
+    /// R5: a failed request proves neither a loss nor a success. The holder retries after a backoff, and keeps its
+    /// deadline.
+    fn on_miss(&mut self, miss: Miss, now: Moment, jitter: f64) {
+        if miss == Miss::New {
+            self.misses = self.misses.saturating_add(1);
+        }
+
+        // A release may back off for longer, because no lease depends on it.
+        let longest = if self.phase == Phase::Releasing { self.timing.heartbeat } else { self.timing.heartbeat / 4 };
+        let backoff = Backoff { first: FIRST_BACKOFF, longest };
+        self.next_send = now.after(backoff.pause(self.misses, jitter));
     }
 
-    fn shows_expected(&self, seen: &ReadResult) -> bool {
-        matches!(seen, ReadResult::Record(found) if self.pending.expected() == Some(&found.version))
-    }
-
-    /// The expected version is current: no pending write was applied so far, so the next one is sent at once.
-    fn on_expected(&mut self, now: Moment) {
+    /// The record shows that no pending write has been applied so far, so the next write is sent at once.
+    fn on_record_unchanged(&mut self, now: Moment) {
         self.pending.expected_is_current();
         self.next_send = now;
     }
 }
 
-/// Followers have read a heartbeat this long after it was sent, unless their reads fail.
-const READ_BY: Duration = Duration::from_millis(250);
+/// How long after the send of a heartbeat followers have read it, unless their reads fail.
+const FOLLOWER_READ_LAG: Duration = Duration::from_millis(250);
 
-/// How a holder gives its lease up: announced or not, with work that ends in time or does not.
+/// How a holder gives its lease up: with or without an announcement, and whether or not its work ends in time.
 impl Holder {
-    /// Announces a planned end: every further write carries it, so that followers are ready when the lease is released.
-    /// Returns when to [`resign`](Self::resign), after `most` at the latest. Nothing else changes.
+    /// Announces a planned end in every further write, so that followers are ready when the lease is released. Returns
+    /// when to [`resign`](Self::resign): once all followers have read the announcement, but after `max_notice` at the
+    /// latest. `poll_interval` is the usual poll interval of followers.
     ///
-    /// By then each follower has read the record: one that polls within a `poll`, one that follows heartbeats after the
-    /// next heartbeat. If this holder has asked for more frequent reads, their period is enough. Returns `None` if no lease is held, or if heartbeats fail at present: then the announcement
-    /// would reach no follower.
-    pub(crate) fn announce(&mut self, now: Moment, poll_interval: Duration, most: Duration) -> Option<Moment> {
-        let is_slow = self.in_flight.iter().any(|flight| now.since(flight.sent.0) > self.timing.late / 2);
-        if self.phase != Phase::Holding || self.misses > 0 || is_slow || most.is_zero() {
+    /// Returns `None` if the phase is not `Holding`, or if `max_notice` is zero. Also returns `None` while heartbeats
+    /// fail or are slow, because the announcement would then reach no follower.
+    pub(crate) fn announce(&mut self, now: Moment, poll_interval: Duration, max_notice: Duration) -> Option<Moment> {
+        let is_slow = self.in_flight.iter().any(|write| now.since(write.sent.0) > self.timing.late / 2);
+        if self.phase != Phase::Holding || self.misses > 0 || is_slow || max_notice.is_zero() {
             return None;
         }
-        let scheduled = match self.timing.renewal {
-            Renewal::OnDemand => now,
-            // A heartbeat in flight does not carry the announcement yet.
-            Renewal::Scheduled => self.scheduled.next_after(now, self.timing.heartbeat),
-        };
-        let all_have_read = match self
-            .poll_at(now)
-            .map(|asked| asked.max(Plan::MIN_POLL_INTERVAL))
-            .filter(|asked| *asked < poll_interval)
-        {
-            Some(asked) => now.after(asked),
-            None => scheduled.max(now.after(poll_interval)),
-        };
-        let ends = all_have_read.after(READ_BY).min(now.after(most));
-        self.ends = Some(ends);
-        Some(ends)
+
+        let all_have_read = self.next_read_of_all_followers(now, poll_interval).after(FOLLOWER_READ_LAG);
+        let end = all_have_read.min(now.after(max_notice));
+        self.announced_end = Some(end);
+        Some(end)
     }
 
-    /// Begins a voluntary end: the token is cancelled now, and renewals go on until work has ended (R7).
+    /// By when every follower is due to read the record again.
+    fn next_read_of_all_followers(&self, now: Moment, poll_interval: Duration) -> Moment {
+        // If this holder has asked for more frequent reads, all followers use that interval.
+        if let Some(requested) = self.requested_poll_interval(now) {
+            let requested = requested.max(Plan::MIN_POLL_INTERVAL);
+            if requested < poll_interval {
+                return now.after(requested);
+            }
+        }
+
+        // Otherwise some followers poll, and the others read after each heartbeat. A heartbeat that is already in
+        // flight does not count, because it lacks the announcement.
+        let next_heartbeat = match self.timing.renewal {
+            Renewal::OnDemand => now,
+            Renewal::Scheduled => self.next_heartbeat.next_after(now, self.timing.heartbeat),
+        };
+        next_heartbeat.max(now.after(poll_interval))
+    }
+
+    /// Begins a voluntary end. The caller fires the cancellation token, and renewals continue until the work has ended
+    /// (R7).
     pub(crate) fn resign(&mut self) {
         if self.phase == Phase::Holding {
             self.phase = Phase::Draining;
         }
     }
 
-    /// Work has ended or was dropped. Nothing of this lease is valid from here on (R8), so it is released (I5). A claim
-    /// that is given up ends here too.
+    /// Reports that the work has ended or was dropped, so that the lease may be released (I5). The lease is never valid
+    /// again (R8). Also ends a claim that is given up.
     pub(crate) fn work_ended(&mut self, now: Moment) {
         let before = self.phase;
         match self.phase {
             Phase::Claiming if !self.may_be_applied() => self.phase = Phase::Refused,
-            // The record holds nothing of this acquisition any more.
+            // The record no longer belongs to this acquisition, so there is nothing to release.
             Phase::Lost(Loss::TakenOver | Loss::RecordGone | Loss::ReleasedByAnother | Loss::TokenRegressed) => {
                 self.phase = Phase::Ended(ReleaseOutcome::AlreadyGone);
             }
@@ -793,26 +958,31 @@ impl Holder {
             }
             Phase::Releasing | Phase::Refused | Phase::Ended(_) => {}
         }
-        self.check(before);
+
+        self.check_invariants(before);
     }
 
-    /// R7: the version that a claim of this client may replace instead of the release. The work has ended while the lease
-    /// was valid, and no write of this acquisition can change the record any more.
+    /// R7: returns the lease that another claim of this client may replace directly, without a release in between. That
+    /// requires that the work has ended, that the deadline has not passed, and that no write is pending.
     pub(super) fn replaceable(&self, now: Moment) -> Option<OwnLease> {
-        let is_valid = self.deadlines.is_some_and(|until| now < until.held.moment());
-        let is_replaceable = self.phase == Phase::Releasing && is_valid && !self.may_be_applied();
-        let version = self.pending.expected().filter(|_| is_replaceable)?;
-        Some(OwnLease { version: version.clone(), lease: self.timing.lease })
+        let is_before_deadline = self.deadline().is_some_and(|deadline| now < deadline);
+        if self.phase != Phase::Releasing || !is_before_deadline || self.may_be_applied() {
+            return None;
+        }
+
+        let version = self.pending.expected()?.clone();
+        Some(OwnLease { version, lease: self.timing.lease })
     }
 
-    /// The release is sent at this moment, if it has not been sent yet.
+    /// Sets when the release is due, unless it has been tried already.
     pub(super) fn release_at(&mut self, at: Moment) {
-        if self.phase == Phase::Releasing && !self.release_tried {
+        if self.phase == Phase::Releasing && !self.has_tried_release {
             self.next_send = at;
         }
     }
 
-    /// A claim of this client has replaced the [`replaceable`](Self::replaceable) version, as it would have a release.
+    /// Reports that a claim of this client has replaced the [`replaceable`](Self::replaceable) version, which counts as
+    /// the release.
     pub(super) fn replaced(&mut self) {
         invariant!(
             matches!(self.phase, Phase::Releasing | Phase::Ended(_)),
@@ -821,18 +991,20 @@ impl Holder {
         self.phase = Phase::Ended(ReleaseOutcome::Released);
     }
 
-    /// Gives up a claim that was not handed out. A store that rejects writes gets no release of a claim that it has
-    /// rejected.
+    /// Gives up a claim that was not handed out. If the store has rejected all writes of the claim, no release is sent:
+    /// there is nothing to release, and the store would reject that write too.
     pub(crate) fn take_back(&mut self, now: Moment) {
-        let is_waiting = !self.in_flight.is_empty() || self.reading;
-        if self.phase == Phase::Claiming && !is_waiting && !self.is_uncertain {
-            return self.abandon();
+        let awaits_response = !self.in_flight.is_empty() || self.is_reading;
+        if self.phase == Phase::Claiming && !awaits_response && !self.is_claim_uncertain {
+            self.abandon();
+        } else {
+            self.work_ended(now);
         }
-        self.work_ended(now);
     }
 
-    /// The work of an [abandoned](Self::abandon) lease has ended after all. The release spares the next new client a
-    /// whole lease of waiting. It changes nothing after a takeover, since it names only versions of this acquisition.
+    /// Releases an [abandoned](Self::abandon) lease whose work has ended after all, so that a new client need not watch
+    /// the record for a whole lease. After a takeover the release changes nothing, because its condition accepts only
+    /// versions of this acquisition.
     pub(crate) fn release_late(&mut self, now: Moment) {
         if self.phase == Phase::Ended(ReleaseOutcome::Expired) {
             self.begin_release(now);
@@ -841,40 +1013,45 @@ impl Holder {
 
     fn begin_release(&mut self, now: Moment) {
         self.phase = Phase::Releasing;
-        // A release names the writes in flight and needs no answer to them. They must not be sent again.
-        self.in_flight.clear();
-        self.reading = false;
         self.next_send = now;
         self.unsent_late_at = Moment::NEVER;
         self.misses = 0;
+
+        // The release's condition accepts the versions of the writes in flight, so their responses are not needed.
+        // Forgetting those writes also stops the driver from sending them again.
+        self.in_flight.clear();
+        self.is_reading = false;
     }
 
-    /// The release for the case that this process dies. Whoever buries the process and its work sends it, once.
+    /// Returns the release to store in case this process dies. Another process sends it once, after confirming that
+    /// this process and its work are dead.
     ///
-    /// It names only versions that this acquisition may have installed, as every release does. So it changes nothing if
-    /// another one holds the record by then, however late it arrives. Ask for it after each [`begin`](Self::begin), and
-    /// store it before that write leaves: a write that it does not name would make it useless, but not harmful.
+    /// Like every release, it accepts only versions that this acquisition may have installed. So it changes nothing if
+    /// another holder has the record by then. Call this after each [`begin`](Self::begin), and store the result before
+    /// sending that write. An outdated release is harmless, but the version of the newer write would refuse it.
     pub(crate) fn crash_release(&self, version: Version) -> Option<Write> {
-        let may_hold = !matches!(self.phase, Phase::Refused | Phase::Ended(_));
-        may_hold.then(|| {
-            let accepted_versions = self.pending.accepted_versions(&version);
-            Write::release(version, accepted_versions, self.timing.lease)
-        })
+        if matches!(self.phase, Phase::Refused | Phase::Ended(_)) {
+            return None;
+        }
+
+        let accepted_versions = self.pending.accepted_versions(&version);
+        Some(Write::release(version, accepted_versions, self.timing.lease))
     }
 
-    /// Work did not end in time and could not be dropped. No release is sent: the lease expires (R7).
+    /// Ends the acquisition without a release, so that its lease expires. That is necessary when the work did not end
+    /// in time and could not be dropped (R7).
     pub(crate) fn abandon(&mut self) {
         if !matches!(self.phase, Phase::Refused | Phase::Ended(_)) {
             self.phase = Phase::Ended(ReleaseOutcome::Expired);
         }
     }
 
-    /// Retries a release that was never confirmed. Safe at any time: its condition names only versions of this
-    /// acquisition (R7).
+    /// Retries a release that was never confirmed. That is safe at any time, because the release's condition accepts
+    /// only versions of this acquisition (R7).
     pub(crate) fn release_again(&mut self, now: Moment) {
         if self.phase == Phase::Ended(ReleaseOutcome::Unknown) {
             self.phase = Phase::Releasing;
-            self.release_tried = false;
+            self.has_tried_release = false;
             self.next_send = now;
             self.misses = 0;
         }
@@ -882,19 +1059,21 @@ impl Holder {
 }
 
 impl Holder {
-    /// What is true after each input. `before` is the phase in which that input came.
-    fn check(&self, before: Phase) {
+    /// Checks what must be true after each input. `before` is the phase before that input.
+    fn check_invariants(&self, before: Phase) {
         invariant!(before.may_become(self.phase), "R8: a lease goes through its phases in order, and is never revived");
         invariant!(self.in_flight.len() <= MAX_IN_FLIGHT, "R11: a lease has two writes in flight at most");
         invariant!(self.phase != Phase::Claiming || self.deadlines.is_none(), "R1: a claim has no deadline yet");
         if !matches!(self.phase, Phase::Holding | Phase::Draining) {
             return;
         }
+
         invariant!(self.pending.expected().is_some(), "R3: a held lease has an acknowledged version");
         let Some(Deadlines { held, hard }) = self.deadlines else {
             invariant!(false, "R1: a held lease has a deadline");
             return;
         };
+
         invariant!(held <= hard, "R7: validity ends no later than the time that work has to stop");
         invariant!(hard.moment() <= self.lease_over, "R1: work must stop before the lease in the record is over");
         invariant!(

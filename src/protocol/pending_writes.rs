@@ -2,30 +2,31 @@
 
 use super::types::{AcceptedVersions, HolderTiming, MAX_ACCEPTED_VERSIONS, SentAt, Version};
 
-/// How many unacknowledged versions are remembered: more than the retries of a term. Only a claim that fails for hours
-/// gets here, and forgetting one can cost it a wait, never safety.
+/// How many unacknowledged writes are remembered. That is more than a lease has time for, so only a claim that fails
+/// for hours reaches the limit. If a forgotten write was applied, the candidate waits for a lease, which is safe.
 const MAX_PENDING: usize = 64;
 
-/// A logical write after the last acknowledged one. It may have been applied, or may still be.
+/// A write that was sent after the last acknowledged one. The write may have been applied, or may still be.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PendingWrite {
     pub(super) version: Version,
     pub(super) sent: SentAt,
-    /// What this write promises. The lease may change from one write to the next (R1).
+    /// The timing that this write sets. The lease may change from one write to the next (R1).
     pub(super) timing: HolderTiming,
 }
 
+/// The versions that the record may have, if no other client has written it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PendingWrites {
-    /// The version known to be current, or the one to take over; `None` if the record is to be created.
+    /// The last acknowledged version, or before that the version to take over. `None` if the record is to be created.
     expected: Option<Version>,
-    /// Writes after `expected`, oldest first. They are forgotten only when a *later* write is acknowledged. None of
-    /// them names that version, so none can be applied any more.
+    /// The writes after `expected`, oldest first. A write is forgotten when a *later* write is acknowledged: its
+    /// condition does not accept that later version, so it can't be applied any more.
     writes: Vec<PendingWrite>,
-    /// How many of them were sent since the last read.
+    /// How many writes were sent since a response last showed which version is current.
     unresolved: usize,
-    /// Versions of this acquisition that `expected` has overwritten while a later write was in flight. The answer to
-    /// that write may still show them.
+    /// Versions of this acquisition that were overwritten while a later write was in flight. The response to that later
+    /// write may still show one of them.
     overwritten: Vec<Version>,
 }
 
@@ -43,36 +44,43 @@ impl PendingWrites {
         !self.writes.is_empty()
     }
 
-    /// Another write could not name all versions that may be current: read first.
+    /// Whether the holder must read before it writes again, because another write's condition could not accept all
+    /// versions that may be current.
     pub(super) fn is_full(&self) -> bool {
         self.unresolved >= MAX_ACCEPTED_VERSIONS - 1
     }
 
-    /// Remembers a write that is being sent, and returns what its condition names (R3): the expected version, the
-    /// latest pending writes, and itself. So an applied write whose answer was lost is recognised, and a repeated one
-    /// is harmless.
+    /// Remembers a write that is being sent, and returns the versions that its condition accepts.
     pub(super) fn begin(&mut self, version: &Version, sent: SentAt, timing: HolderTiming) -> AcceptedVersions {
         let accepted_versions = self.accepted_versions(version);
+
         if self.writes.len() == MAX_PENDING {
             self.writes.remove(0);
         }
         self.writes.push(PendingWrite { version: version.clone(), sent, timing });
         self.unresolved += 1;
+
         accepted_versions
     }
 
-    /// What the condition of a write with this version names.
+    /// R3: the versions that the condition of a write of `version` accepts.
+    ///
+    /// These are the expected version, those of the latest pending writes, and `version` itself. So the write succeeds
+    /// even if a pending write was applied and its response was lost, and repeating the write is harmless.
     pub(super) fn accepted_versions(&self, version: &Version) -> AcceptedVersions {
-        let mut accepted_versions = AcceptedVersions::new();
-        accepted_versions.extend(self.expected.clone());
-        let room = MAX_ACCEPTED_VERSIONS - 1 - accepted_versions.len();
-        let latest = &self.writes[self.writes.len().saturating_sub(room)..];
-        accepted_versions.extend(latest.iter().map(|write| write.version.clone()));
-        accepted_versions.push(version.clone());
-        accepted_versions
+        let mut accepted = AcceptedVersions::new();
+        accepted.extend(self.expected.clone());
+
+        // The last place is kept for the write's own version.
+        let free_places = MAX_ACCEPTED_VERSIONS - 1 - accepted.len();
+        let latest = &self.writes[self.writes.len().saturating_sub(free_places)..];
+        accepted.extend(latest.iter().map(|write| write.version.clone()));
+
+        accepted.push(version.clone());
+        accepted
     }
 
-    /// R4: the pending write of this acquisition that installed `version`, if one did.
+    /// R4: the index of the pending write that installs `version`, if there is one.
     pub(super) fn find(&self, version: &Version) -> Option<usize> {
         self.writes.iter().position(|write| write.version == *version)
     }
@@ -82,30 +90,34 @@ impl PendingWrites {
         self.overwritten.contains(version)
     }
 
-    /// No answer that may be older than what is known is awaited any more.
+    /// Call this when no write is in flight, so that no response can show an overwritten version any more.
     pub(super) fn forget_overwritten(&mut self) {
         self.overwritten.clear();
     }
 
-    /// The write at `index` is, or was, the record's current version. `awaited`: the answer to a later write is still
-    /// to come.
-    pub(super) fn settle(&mut self, index: usize, awaited: bool) -> Option<PendingWrite> {
+    /// Acknowledges the write at `index`, and returns it. Its version becomes the expected one. `has_later_in_flight`
+    /// says whether the response to a later write is still to come.
+    pub(super) fn settle(&mut self, index: usize, has_later_in_flight: bool) -> Option<PendingWrite> {
         if index >= self.writes.len() {
             return None;
         }
-        if awaited {
+
+        if has_later_in_flight {
             self.overwritten.extend(self.expected.take());
             self.overwritten.extend(self.writes[..index].iter().map(|write| write.version.clone()));
-            // Where the store takes longer than a heartbeat, a write is always in flight and the list would grow. An
-            // answer shows nothing that was overwritten before its write was sent.
-            let older = self.overwritten.len().saturating_sub(MAX_PENDING);
-            self.overwritten.drain(..older);
+
+            // If responses take longer than a heartbeat period, a write is always in flight, and the list would grow
+            // for ever. The oldest versions can go, because no response shows what was overwritten before its write was
+            // sent.
+            let excess = self.overwritten.len().saturating_sub(MAX_PENDING);
+            self.overwritten.drain(..excess);
         }
-        // Later writes may still be applied. Earlier ones can't be, since they don't name this one.
-        let current = self.writes.drain(..=index).next_back()?;
-        self.expected = Some(current.version.clone());
+
+        // Later writes may still be applied. Earlier writes can't, because their conditions don't accept this version.
+        let settled = self.writes.drain(..=index).next_back()?;
+        self.expected = Some(settled.version.clone());
         self.unresolved = 0;
-        Some(current)
+        Some(settled)
     }
 
     /// The writes that may still be applied.
@@ -113,7 +125,7 @@ impl PendingWrites {
         &self.writes
     }
 
-    /// A read showed the expected version: none of the writes was applied so far.
+    /// Reports that a response has shown the expected version, so that no pending write has been applied so far.
     pub(super) fn expected_is_current(&mut self) {
         self.unresolved = 0;
     }
@@ -126,7 +138,7 @@ mod tests {
     use super::super::types::{Moment, Renewal};
     use super::*;
 
-    /// The store takes longer than a heartbeat: whenever a write is answered, the next one is already in flight.
+    /// Responses take longer than a heartbeat period, so whenever one arrives, the next write is already in flight.
     #[test]
     fn pending_writes_stay_bounded_with_write_in_flight() {
         let second = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use smallvec::SmallVec;
 
 use super::instructions::{Instruction, Instructions};
 
-/// An instant on this process's own monotonic clock, which counts suspended time (R9). It is never compared with an
-/// instant of another machine or boot.
+/// An instant on this process's own monotonic clock, which counts suspended time (R9). A moment is never compared
+/// with an instant of another machine or boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Moment(u64);
 
@@ -36,31 +36,33 @@ impl Moment {
         Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// The first instant after `now` that is a whole number of periods after this one.
+    /// The first instant after `now` that is a whole number of periods after `self`.
     pub(crate) fn next_after(self, now: Self, period: Duration) -> Self {
         if self > now {
             return self;
         }
-        let behind = now.since(self).as_nanos() / period.as_nanos().max(1);
-        let periods = u32::try_from(behind).unwrap_or(u32::MAX).saturating_add(1);
+
+        let elapsed_periods = now.since(self).as_nanos() / period.as_nanos().max(1);
+        let periods = u32::try_from(elapsed_periods).unwrap_or(u32::MAX).saturating_add(1);
         self.after(period.saturating_mul(periods))
     }
 
-    /// The time from `earlier` to here, zero if `earlier` is later.
+    /// The time from `earlier` to `self`, or zero if `earlier` is later.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Read from the clock *before* a request leaves. A holder counts from here (R1).
+/// The time read from the clock *before* a request is sent. A holder counts its lease from this moment (R1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SentAt(pub(crate) Moment);
 
-/// Read from the clock *after* a response arrived. A follower counts from here (R2).
+/// The time read from the clock *after* a response has arrived. A follower counts its wait from this moment (R2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReceivedAt(pub(crate) Moment);
 
-/// Until when a holder may believe in a write of its own. Made only from a send time (R1), or when it has passed.
+/// Until when a holder may rely on a write of its own. This can be made only from a send time (R1), or as a deadline
+/// that has already passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct HeldUntil(Moment);
 
@@ -74,7 +76,7 @@ impl HeldUntil {
     }
 }
 
-/// Since when a follower knows a version. Made only from a response time (R2).
+/// When a follower first saw a version. This can be made only from a response time (R2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FirstSeen(Moment);
 
@@ -88,10 +90,10 @@ impl FirstSeen {
     }
 }
 
-/// The two ends of one lease, both counted from a send.
+/// The two deadlines of one lease, both counted from the send of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Deadlines {
-    /// Until when the holder may believe in the lease.
+    /// Until when the lease is valid.
     pub(super) held: HeldUntil,
     /// Until when work may drain after a forced end.
     pub(super) hard: HeldUntil,
@@ -102,7 +104,7 @@ impl Deadlines {
         Self { held: HeldUntil::from_send(sent, timing.validity), hard: HeldUntil::from_send(sent, timing.hard_limit) }
     }
 
-    /// Both have passed.
+    /// Deadlines that have both passed at `now`.
     pub(super) fn passed(now: Moment) -> Self {
         Self { held: HeldUntil(now), hard: HeldUntil(now) }
     }
@@ -112,7 +114,8 @@ impl Deadlines {
     }
 }
 
-/// `recordVersionNumber`: new in every logical write, any non-empty text.
+/// The record's `recordVersionNumber`, which may be any non-empty text. Each write has a new version, which all
+/// attempts at that write share.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Version(Arc<str>);
 
@@ -132,7 +135,7 @@ impl fmt::Debug for Version {
     }
 }
 
-/// Which client wrote the record last, by its `stampedVersion`.
+/// Which kind of client wrote the record last, as the record's `stampedVersion` shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Writer {
     /// This crate. Its attributes are trusted, and its holder keeps a safety margin.
@@ -146,23 +149,23 @@ pub(crate) enum Writer {
 /// What decides when a heartbeat is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Renewal {
-    /// The absolute schedule of the holder.
+    /// The holder renews on a fixed schedule.
     Scheduled,
-    /// The caller. Nothing is sent or retried without a request.
+    /// The holder renews only when user code asks for it.
     OnDemand,
 }
 
-/// The part of the timing that a holder needs. Every write sets the whole of it (R1).
+/// The part of the timing that a holder needs. The timing may change from one write to the next (R1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct HolderTiming {
     pub(crate) lease: Duration,
     pub(crate) validity: Duration,
     pub(crate) heartbeat: Duration,
     pub(crate) renewal: Renewal,
-    /// From the send, how long work may drain after a forced end (R7).
+    /// How long after the last acknowledged send work may still run, if the end is forced (R7).
     pub(crate) hard_limit: Duration,
-    /// A write that is not answered within this time is a miss (R5). It stays in flight, because a late answer counts
-    /// too (R11).
+    /// The operation timeout: a write without a response within this time is a miss (R5). The write stays in flight,
+    /// because a late response counts too (R11).
     pub(crate) late: Duration,
 }
 
@@ -171,10 +174,10 @@ pub(crate) struct HolderTiming {
 pub(crate) struct Plan {
     /// The time from one renewal to the next.
     pub(crate) heartbeat: Option<Duration>,
-    /// An announced end: the holder's token is cancelled and its work drains this long after the write, at the
-    /// earliest.
+    /// An announced end: this long after the write, at the earliest, the holder fires its cancellation token and its
+    /// work drains.
     pub(crate) ending: Option<Duration>,
-    /// The holder may release without an announcement, so followers are to read at least this often.
+    /// How often followers should read at least, because the holder may release without an announcement.
     pub(crate) poll_interval: Option<Duration>,
 }
 
@@ -190,27 +193,27 @@ pub(crate) struct ObservedRecord {
     pub(crate) lease: Duration,
     pub(crate) released: bool,
     pub(crate) writer: Writer,
-    /// The number in the record. Where a third-party client wrote last, it is no new token, but still a lower bound
-    /// (R6).
+    /// The fencing token in the record. If a third-party client wrote last, this is left over from an earlier term, but
+    /// the next fencing token must still be above it (R6).
     pub(crate) fencing_token: Option<u64>,
-    /// Trusted only where this crate wrote the record.
+    /// The plan is trusted only if this crate wrote the record.
     pub(crate) plan: Plan,
-    /// `None` in most records.
+    /// What operators have written into the record. Most records have no instructions.
     pub(crate) instructions: Option<Arc<Instructions>>,
 }
 
 impl ObservedRecord {
-    /// Whether an operator has paused it, so that nobody claims it.
+    /// Whether an operator has paused the election, so that no candidate claims the record.
     pub(crate) fn is_paused(&self) -> bool {
         self.instructions.as_ref().is_some_and(|instructions| instructions.pause.is_some())
     }
 
-    /// How many times it was paused, including a current pause.
+    /// How many times the election has been paused, including a current pause.
     pub(crate) fn pauses(&self) -> u64 {
         self.instructions.as_ref().map_or(0, |instructions| instructions.pauses)
     }
 
-    /// The request that its holder steps down, or has stepped down.
+    /// An operator's request that the holder step down. The request stays in the record after the release.
     pub(crate) fn step_down(&self) -> Option<&Instruction> {
         self.instructions.as_ref()?.step_down.as_ref()
     }
@@ -232,74 +235,76 @@ pub(crate) enum ReadResult {
 /// How up to date a read is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Consistency {
-    /// May show the past, at half the price. That can only delay a takeover, because the conditional write decides
-    /// (R13).
+    /// The read costs half as much, but may be stale. That can only delay a takeover, because the claim is a
+    /// conditional write (R13).
     Eventual,
-    /// Shows what was current at some moment between its send and its response.
+    /// The read shows what was current at some moment between its send and its response.
     Strong,
 }
 
 /// What a conditional write does to the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum WriteKind {
-    /// Installs a new holder and its token, removes `isReleased` and the instructions for earlier terms. Refused if the
-    /// record is paused.
+    /// Installs a new holder and its fencing token, and removes `isReleased` and the instructions for earlier terms. A
+    /// paused record refuses the claim.
     Claim { fencing_token: u64 },
-    /// Installs the next version. Refused if the record is marked released.
+    /// Installs the next version. A record that is marked released refuses the renewal.
     Renew,
-    /// Marks the record released, or deletes it where that is the setting.
+    /// Marks the record released, or deletes it with `delete_on_release`.
     Release,
 }
 
-/// The most versions that a condition names. Beyond that, one read finds out which of them is current (R3).
+/// The most versions that a condition accepts. If more versions may be current, the holder reads the record first (R3).
 pub(super) const MAX_ACCEPTED_VERSIONS: usize = 4;
-/// The versions that a condition names. Stored inline, so that a heartbeat does not allocate.
+/// The versions that the condition of a write accepts. They are stored inline, so that a heartbeat does not allocate.
 pub(crate) type AcceptedVersions = SmallVec<[Version; MAX_ACCEPTED_VERSIONS]>;
 
-/// One logical write. Its condition is `version IN names`, where `names` includes the write's own version; or that the
-/// record is absent, if `or_absent`.
+/// One conditional write, which may be sent in several attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Write {
     pub(crate) kind: WriteKind,
+    /// The version that the write installs.
     pub(crate) version: Version,
+    /// The write is applied only if the record has one of these versions. They include the write's own version, so that
+    /// a repeated attempt succeeds too.
     pub(crate) accepted_versions: AcceptedVersions,
+    /// Whether the write is also applied if there is no record.
     pub(crate) or_absent: bool,
-    /// Of a release that may create the record: the token of the claim that it takes back.
+    /// For a release that may create the record: the fencing token of the claim that the release takes back.
     pub(crate) withdrawn_fencing_token: Option<u64>,
-    /// The condition also requires that nobody has asked the holder to step down.
+    /// Whether the condition also requires that no operator has asked the holder to step down.
     pub(crate) unless_asked: bool,
-    /// The condition of a claim also requires that the record was paused at most so many times.
+    /// The condition of a claim also requires that the record has been paused at most this many times.
     pub(crate) pauses: u64,
     pub(crate) lease: Duration,
     pub(crate) plan: Plan,
 }
 
 impl Write {
-    /// A release that needs no holder.
+    /// A release that is sent without a [`Holder`](super::Holder), for example after the holder has crashed.
     pub(crate) fn release(version: Version, accepted_versions: AcceptedVersions, lease: Duration) -> Self {
-        let (kind, plan, pauses) = (WriteKind::Release, Plan::default(), 0);
         Self {
-            kind,
+            kind: WriteKind::Release,
             version,
             accepted_versions,
             or_absent: false,
             withdrawn_fencing_token: None,
             unless_asked: false,
-            pauses,
+            pauses: 0,
             lease,
-            plan,
+            plan: Plan::default(),
         }
     }
 }
 
-/// The store's answer to a write.
+/// The store's response to a write.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Response {
     Applied,
-    /// The condition failed; this is the record as it was.
+    /// The condition failed. The store has returned the record that refused the write.
     Refused(ReadResult),
-    /// No answer, or an error. The write may have been applied, or may still be, whatever the error says: an earlier
-    /// attempt inside the SDK may have succeeded.
+    /// There was an error, or no response. The write may have been applied, or may still be, whatever the error says,
+    /// because an earlier attempt inside the SDK may have succeeded.
     Unknown,
 }
 
@@ -316,17 +321,18 @@ pub(crate) enum Loss {
     ReleasedByAnother,
     /// The record shows an earlier term: it was restored from a backup.
     TokenRegressed,
-    /// The clock went back, so no deadline counted by it is reliable.
+    /// The clock went back, so no deadline is reliable.
     ClockWentBack,
 }
 
 /// A leader's request that its followers read more often, so that they notice a release without an announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct PollRequest {
+    /// The poll interval that the leader asks for at first.
     pub(crate) every: Duration,
-    /// For how long after the claim the leader asks for it.
+    /// For how long after the claim the leader asks for `every`.
     pub(crate) lasting: Duration,
-    /// What it asks for during the rest of its term.
+    /// The poll interval that the leader asks for during the rest of its term, if any.
     pub(crate) afterwards: Option<Duration>,
 }
 
