@@ -10,47 +10,54 @@ pub(crate) use self::claimable::Claimable;
 use super::types::{Consistency, FirstSeen, Moment, ObservedRecord, ReadResult, ReceivedAt, SentAt, Version, Writer};
 
 /// How many versions before the latest are remembered, to recognise stale reads.
-const MAX_OLDER: usize = 16;
+const MAX_OLDER_VERSIONS: usize = 16;
 
-/// The largest fencing token that is accepted, and so the largest that is written. A larger one is forged: no number of
-/// terms gets there.
+/// The largest fencing token that is accepted, and so the largest that is written. A larger one must be forged, because
+/// no election has that many terms.
 pub(crate) const MAX_FENCING_TOKEN: u64 = 1 << 62;
 
-/// What one client knows of one record. It lives as long as the client and is shared by all acquisitions of the key
-/// (R12). So a try that does not wait can take over an expired lock.
+/// What one client knows of one record. All of the client's acquisitions of that key share the observation, and it
+/// outlives them (R12). So a try, which does not wait, can take over an expired lock when it is repeated.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Observation {
+    /// `None` until the first response.
     latest: Option<Latest>,
-    older: VecDeque<Version>,
-    token_floor: u64,
-    /// Kept apart, because a client's own release does not show the count.
+    /// The versions that were seen before the latest one, oldest first.
+    older_versions: VecDeque<Version>,
+    /// The highest fencing token that was ever seen in the record.
+    highest_fencing_token: u64,
+    /// How many pauses are known to be over. This is not taken from `latest`, because the record that the client notes
+    /// after its own release lacks the count.
     ended_pauses: u64,
-    /// An answer contradicted what is known, so the next read must be strongly consistent.
-    doubtful: bool,
-    /// The record was deleted at some time.
+    /// Whether a response has contradicted what is known, so that the next read must be strongly consistent.
+    is_doubtful: bool,
+    /// Whether the record has ever been found deleted after it was seen.
     has_vanished: bool,
-    /// The version with which this client has last created a record that it has deleted since.
-    deleted: Option<Version>,
+    /// The version of this client's latest claim that created a record which the client has deleted since.
+    deleted_version: Option<Version>,
 }
 
+/// The latest known state of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Latest {
-    /// With the lease that was held when the record vanished (R6).
+    /// There is no record. The holder of the lease that was last seen in it may still be working (R6).
     Absent(Lease),
-    /// With that lease too: its holder may still be there when the record is deleted.
+    /// The record can't be decoded. The lease that was last seen in it is kept, in case the record is deleted next.
     Malformed(Lease),
     Record {
         observed: ObservedRecord,
         first_seen: FirstSeen,
-        /// The record shows a lease of this very client, which has ended for good. See [`Observation::pass_on`].
+        /// Whether the record shows a lease of this very client that has ended for good. See [`Observation::pass_on`].
         is_passed_on: bool,
     },
 }
 
-/// A lease that was seen held: since when its version is known, and how long followers wait for its holder.
+/// A lease that was seen held. The default is a lease that is long over.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Lease {
+    /// When the lease's version was first seen.
     seen: Moment,
+    /// How long followers wait for the holder from then on.
     wait: Duration,
 }
 
@@ -60,20 +67,20 @@ impl Lease {
     }
 }
 
-/// What an answer changed.
+/// What a response has changed in an [`Observation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObserveOutcome {
-    /// Nothing new.
+    /// The response showed nothing new.
     Same,
     /// The record was written, released, removed or damaged.
     Changed,
-    /// A stale answer, or one that has to be confirmed first. It changed nothing.
+    /// The response may be stale, so it is ignored until a strongly consistent read confirms it.
     Stale,
-    /// Confirmed: the record's token is lower than one already seen (R6).
+    /// A strongly consistent response has shown a lower fencing token than an earlier response did (R6).
     TokenRegressed {
-        /// The highest token seen before.
+        /// The highest fencing token seen before.
         floor: u64,
-        /// The token in the record now.
+        /// The fencing token in the record now.
         found: u64,
     },
 }
@@ -81,9 +88,9 @@ pub(crate) enum ObserveOutcome {
 /// What an absent record means to a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Absence {
-    /// Records are deleted on release: absent is free.
+    /// Releases delete records, so an absent record is free.
     Free,
-    /// Records are never deleted: wait until the lease that was seen is over (R6).
+    /// Records are never deleted on purpose, so the candidate waits until the lease that it last saw is over (R6).
     WaitsOutLease,
 }
 
@@ -97,65 +104,70 @@ pub(crate) enum Obstacle {
 /// Whether the record can be claimed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Never read.
+    /// The record has never been read.
     Unknown,
-    /// Now, by a write that names this version, or by creating the record.
+    /// The record can be claimed now, by replacing the version `expected`, or by creating the record if that is `None`.
     Free {
         expected: Option<Version>,
     },
-    /// Not before this moment.
+    /// The record can't be claimed before this moment.
     HeldUntil(Moment),
-    /// Not before an operator resumes it (R15).
+    /// The record can't be claimed before an operator resumes the election (R15).
     Paused,
     Blocked(Obstacle),
 }
 
 impl Observation {
-    /// Records what an answer showed. The record that refused a write, and the one that a write of this client
-    /// installed, are strongly consistent answers.
+    /// Records what a response has shown. The record that refused a write, and the record that a write of this client
+    /// installed, both count as strongly consistent.
     pub(crate) fn observe(
         &mut self,
         seen: ReadResult,
         sent: SentAt,
         received: ReceivedAt,
-        by: Consistency,
+        consistency: Consistency,
     ) -> ObserveOutcome {
-        // A strong answer is as old as its request. One sent before the latest version was seen proves nothing about
-        // the present.
-        let settles = by == Consistency::Strong && self.latest_seen_at().is_none_or(|at| sent.0 >= at);
+        // Even a strongly consistent response may be as old as its request. So it can overrule what is known only if
+        // the request was sent after the latest version was seen.
+        let is_authoritative =
+            consistency == Consistency::Strong && self.latest_seen_at().is_none_or(|seen_at| sent.0 >= seen_at);
+
         match seen {
-            ReadResult::Absent => self.observe_absent(settles),
+            ReadResult::Absent => self.observe_absent(is_authoritative),
             ReadResult::Malformed => self.replace(Latest::Malformed(self.last_lease())),
             ReadResult::Record(mut observed) => {
-                observed.released |= self.deleted.as_ref() == Some(&observed.version);
-                self.observe_record(observed, received, settles)
+                // R7: a late copy of this client's own claim has brought a deleted record back, and nobody holds it.
+                if self.deleted_version.as_ref() == Some(&observed.version) {
+                    observed.released = true;
+                }
+                self.observe_record(observed, received, is_authoritative)
             }
         }
     }
 
-    /// R7: this client has deleted the record that it had created with this version, and its work is over. A late copy of
-    /// that claim may bring the record back. Nobody holds it then, so it counts as released.
+    /// R7: reports that this client has deleted the record that it created with the version `created`, and that its
+    /// work is over. If a late copy of that claim brings the record back, the record counts as released.
     pub(crate) fn deleted(&mut self, created: Version) {
-        self.deleted = Some(created);
+        self.deleted_version = Some(created);
     }
 
-    /// The record, if its lease may be in use, and since when its version is known.
+    /// R2: restarts the wait for the holder's lease. That is necessary when the clock went back, because it is then
+    /// unknown how long the record has been unchanged.
+    pub(crate) fn restart_wait(&mut self, now: Moment) {
+        match &mut self.latest {
+            Some(Latest::Absent(lease) | Latest::Malformed(lease)) => lease.seen = now,
+            Some(Latest::Record { first_seen, .. }) => *first_seen = FirstSeen::at_response(ReceivedAt(now)),
+            None => {}
+        }
+    }
+
+    /// The record and when its version was first seen, unless its lease was released or passed on.
     fn in_use(&self) -> Option<(&ObservedRecord, Moment)> {
         match &self.latest {
             Some(Latest::Record { observed, first_seen, is_passed_on: false }) if !observed.released => {
                 Some((observed, first_seen.moment()))
             }
             Some(Latest::Record { .. } | Latest::Absent(_) | Latest::Malformed(_)) | None => None,
-        }
-    }
-
-    /// The clock went back, so nobody knows how long the record has been unchanged. The wait for its lease starts again
-    /// (R2).
-    pub(crate) fn restart_wait(&mut self, now: Moment) {
-        match &mut self.latest {
-            Some(Latest::Absent(lease) | Latest::Malformed(lease)) => lease.seen = now,
-            Some(Latest::Record { first_seen, .. }) => *first_seen = FirstSeen::at_response(ReceivedAt(now)),
-            None => {}
         }
     }
 
@@ -166,116 +178,144 @@ impl Observation {
         }
     }
 
-    /// The lease that was last seen held, as far as it is known.
+    /// The lease whose holder may still be working. If there is none, a lease that is long over.
     fn last_lease(&self) -> Lease {
         match &self.latest {
             Some(Latest::Absent(lease) | Latest::Malformed(lease)) => *lease,
-            Some(Latest::Record { .. }) | None => self
-                .in_use()
-                .map_or_else(Lease::default, |(observed, seen)| Lease { seen, wait: lease_to_wait(observed) }),
+            Some(Latest::Record { .. }) | None => match self.in_use() {
+                Some((observed, seen)) => Lease { seen, wait: lease_to_wait(observed) },
+                None => Lease::default(),
+            },
         }
     }
 
-    fn observe_absent(&mut self, settles: bool) -> ObserveOutcome {
+    fn observe_absent(&mut self, is_authoritative: bool) -> ObserveOutcome {
         match &self.latest {
-            // An eventually consistent read may be older than the record.
-            Some(Latest::Record { .. }) if !settles => self.doubt(),
-            // This confirms what is known, so the next read need not be a strong one.
+            // The response may be from before the record was created.
+            Some(Latest::Record { .. }) if !is_authoritative => self.doubt(),
+            // The response confirms what is known, so the next read need not be strongly consistent.
             Some(Latest::Absent(_)) => {
-                self.doubtful = false;
+                self.is_doubtful = false;
                 ObserveOutcome::Same
             }
-            // Third-party clients release by deleting, often by default, so there is no holder to wait for. This crate
-            // does not delete records where absence matters, so there it was an accident (R6).
+            // Third-party clients release by deleting, often by default, so there is no holder to wait for.
             Some(Latest::Record { observed, .. }) if observed.writer == Writer::ThirdParty => {
                 self.replace(Latest::Absent(Lease::default()))
             }
+            // R6: the deletion may have been an accident, which the holder has not noticed yet. So its lease is kept.
             Some(Latest::Record { .. } | Latest::Malformed(_)) | None => {
                 self.replace(Latest::Absent(self.last_lease()))
             }
         }
     }
 
-    fn observe_record(&mut self, observed: ObservedRecord, received: ReceivedAt, settles: bool) -> ObserveOutcome {
-        if let Some(Latest::Record { observed: known, first_seen, is_passed_on }) = &mut self.latest
+    fn observe_record(
+        &mut self,
+        observed: ObservedRecord,
+        received: ReceivedAt,
+        is_authoritative: bool,
+    ) -> ObserveOutcome {
+        if let Some(Latest::Record { observed: known, first_seen, is_passed_on }) = &self.latest
             && known.version == observed.version
         {
-            // R2: for the same version the wait goes on. Third-party clients and operators release without a new
-            // version.
             if *known == observed && !*is_passed_on {
-                self.doubtful = false;
+                self.is_doubtful = false;
                 return ObserveOutcome::Same;
             }
+
+            // Third-party clients and operators release without a new version. So a response that shows the version as
+            // held again is probably from before the release.
             let was_free = known.released || *is_passed_on;
-            if was_free && !observed.released && !settles {
+            if was_free && !observed.released && !is_authoritative {
                 return self.doubt();
             }
+
+            // R2: the version is the same, so the wait for its lease continues.
             let first_seen = *first_seen;
             return self.replace(Latest::Record { observed, first_seen, is_passed_on: false });
         }
-        let regressed = trusted_token(&observed).filter(|found| *found < self.token_floor);
-        // Versions never recur and tokens never fall, so such an answer is stale. If a strong read confirms it, the
-        // record was restored, and the wait restarts.
-        let from_the_past = regressed.is_some() || self.older.contains(&observed.version);
-        if from_the_past && !settles {
+
+        // Versions never recur and fencing tokens never fall, so a response that shows either is probably stale. If it
+        // is authoritative, somebody has restored an old copy of the record.
+        let floor = self.highest_fencing_token;
+        let regressed_to = trusted_fencing_token(&observed).filter(|found| *found < floor);
+        let is_from_the_past = regressed_to.is_some() || self.older_versions.contains(&observed.version);
+        if is_from_the_past && !is_authoritative {
             return self.doubt();
         }
-        let floor = self.token_floor;
+
+        // R2: the wait for a new version begins at the first response that shows it.
         let first_seen = FirstSeen::at_response(received);
         let outcome = self.replace(Latest::Record { observed, first_seen, is_passed_on: false });
-        regressed.map_or(outcome, |found| ObserveOutcome::TokenRegressed { floor, found })
+        match regressed_to {
+            Some(found) => ObserveOutcome::TokenRegressed { floor, found },
+            None => outcome,
+        }
     }
 
+    /// Ignores a response that contradicts what is known, and asks for a strongly consistent read.
     fn doubt(&mut self) -> ObserveOutcome {
-        self.doubtful = true;
+        self.is_doubtful = true;
         ObserveOutcome::Stale
     }
 
+    /// Accepts `latest` as the state of the record.
     fn replace(&mut self, latest: Latest) -> ObserveOutcome {
-        self.doubtful = false;
+        self.is_doubtful = false;
         if let Latest::Record { observed, .. } = &latest {
-            self.ended_pauses = self.ended_pauses.max(if observed.is_paused() { 0 } else { observed.pauses() });
-            // R6: the next token must be above this one, whichever client wrote it, and also where it was changed
-            // without a new version. A third-party client may have restored an old token, so it never lowers the floor.
-            self.token_floor = self.token_floor.max(observed.fencing_token.unwrap_or(0));
-        }
-        let before = self.latest.replace(latest);
-        let now = self.latest.as_ref();
-        self.has_vanished |= matches!((&before, now), (Some(Latest::Record { .. }), Some(Latest::Absent(_))));
-        if let Some(Latest::Record { observed, .. }) = &before
-            && !matches!(now, Some(Latest::Record { observed: new, .. }) if new.version == observed.version)
-        {
-            if self.older.len() == MAX_OLDER {
-                self.older.pop_front();
+            if !observed.is_paused() {
+                self.ended_pauses = self.ended_pauses.max(observed.pauses());
             }
-            self.older.push_back(observed.version.clone());
+            // R6: the next fencing token must be above this one, whichever client wrote it, and even if the version is
+            // the same. The maximum is kept, because a third-party client may restore an old fencing token.
+            self.highest_fencing_token = self.highest_fencing_token.max(observed.fencing_token.unwrap_or(0));
         }
-        if before.as_ref() == now { ObserveOutcome::Same } else { ObserveOutcome::Changed }
+
+        let previous = self.latest.replace(latest);
+        if let Some(Latest::Record { observed: previous, .. }) = &previous {
+            if matches!(self.latest, Some(Latest::Absent(_))) {
+                self.has_vanished = true;
+            }
+            if self.version() != Some(&previous.version) {
+                self.remember_older_version(previous.version.clone());
+            }
+        }
+
+        if previous == self.latest { ObserveOutcome::Same } else { ObserveOutcome::Changed }
+    }
+
+    fn remember_older_version(&mut self, version: Version) {
+        if self.older_versions.len() == MAX_OLDER_VERSIONS {
+            self.older_versions.pop_front();
+        }
+        self.older_versions.push_back(version);
     }
 
     /// Whether the record can be claimed at `now`.
     pub(crate) fn verdict(&self, now: Moment, absence: Absence) -> Verdict {
-        match &self.latest {
-            None => Verdict::Unknown,
-            Some(Latest::Malformed(_)) => Verdict::Blocked(Obstacle::Malformed),
+        let (observed, first_seen) = match &self.latest {
+            None => return Verdict::Unknown,
+            Some(Latest::Malformed(_)) => return Verdict::Blocked(Obstacle::Malformed),
             Some(Latest::Absent(lease)) if absence == Absence::WaitsOutLease && now < lease.end() => {
-                Verdict::HeldUntil(lease.end())
+                return Verdict::HeldUntil(lease.end());
             }
-            Some(Latest::Absent(_)) => Verdict::Free { expected: None },
-            // R14: the attributes of a newer format may mean something else.
-            Some(Latest::Record { observed, .. }) if observed.writer == Writer::Newer => {
-                Verdict::Blocked(Obstacle::NewerFormat)
-            }
-            Some(Latest::Record { observed, first_seen, .. }) => {
-                let expires = first_seen.moment().after(lease_to_wait(observed));
-                if self.in_use().is_some() && now < expires {
-                    Verdict::HeldUntil(expires)
-                } else if observed.is_paused() {
-                    Verdict::Paused
-                } else {
-                    Verdict::Free { expected: Some(observed.version.clone()) }
-                }
-            }
+            Some(Latest::Absent(_)) => return Verdict::Free { expected: None },
+            Some(Latest::Record { observed, first_seen, .. }) => (observed, first_seen),
+        };
+
+        // R14: the attributes of a newer format may mean something else.
+        if observed.writer == Writer::Newer {
+            return Verdict::Blocked(Obstacle::NewerFormat);
+        }
+
+        // R2: a held record may be claimed only after its version has stayed the same for a whole lease.
+        let expires = first_seen.moment().after(lease_to_wait(observed));
+        if self.in_use().is_some() && now < expires {
+            Verdict::HeldUntil(expires)
+        } else if observed.is_paused() {
+            Verdict::Paused
+        } else {
+            Verdict::Free { expected: Some(observed.version.clone()) }
         }
     }
 
@@ -289,41 +329,39 @@ impl Observation {
         Some(Claimable::new(expected, self.next_fencing_token()))
     }
 
-    /// Whether the next token is certainly above all earlier ones: this crate wrote the record last, with a token, or
-    /// there is no record yet (R6).
+    /// R6: whether a claim that replaces `expected` certainly gets a fencing token above all earlier ones. That is so
+    /// if there is no record yet, or if this crate wrote the record last, with a fencing token.
     ///
-    /// A third-party client loses the token or restores an old one. A record without a token was taken over from such a
-    /// client.
+    /// A third-party client may drop the fencing token or restore an old one. If this crate wrote a record without a
+    /// fencing token, it may have taken the record over from such a client.
     pub(crate) fn fencing_token_is_trusted(&self, expected: Option<&Version>) -> bool {
-        match (expected, &self.latest) {
-            (None, _) => true,
-            (Some(expected), Some(Latest::Record { observed, .. })) => {
-                observed.version == *expected && observed.writer == Writer::Ours && observed.fencing_token.is_some()
-            }
-            (Some(_), Some(Latest::Absent(_) | Latest::Malformed(_)) | None) => false,
-        }
+        let Some(expected) = expected else { return true };
+        let Some(Latest::Record { observed, .. }) = &self.latest else { return false };
+
+        observed.version == *expected && observed.writer == Writer::Ours && observed.fencing_token.is_some()
     }
 
-    /// When the observed lease is over, if the record was held.
+    /// When the observed lease is over. `None` unless the record shows a holder.
     pub(crate) fn held_until(&self) -> Option<Moment> {
-        self.in_use().map(|_| self.last_lease().end())
+        let (observed, first_seen) = self.in_use()?;
+        Some(first_seen.after(lease_to_wait(observed)))
     }
 
-    /// How long a follower waits for the holder, if the record was held.
+    /// How long a follower waits for the holder. `None` unless the record shows a holder.
     pub(crate) fn wait(&self) -> Option<Duration> {
         self.in_use().map(|(observed, _)| lease_to_wait(observed))
     }
 
-    /// Whether the next read must be strongly consistent, since an answer contradicted what is known.
+    /// Whether the next read must be strongly consistent, because a response has contradicted what is known.
     pub(super) fn is_doubtful(&self) -> bool {
-        self.doubtful
+        self.is_doubtful
     }
 
     pub(super) fn has_vanished(&self) -> bool {
         self.has_vanished
     }
 
-    /// Whether no answer has shown the record, or its absence.
+    /// Whether no response has shown the record, or its absence, yet.
     pub(crate) fn is_unknown(&self) -> bool {
         self.latest.is_none()
     }
@@ -336,10 +374,13 @@ impl Observation {
         }
     }
 
-    /// The version of a held record that can be claimed if it stays unchanged, and from when.
+    /// The version of a held record, and when its lease expires if that version stays. `None` for a paused record,
+    /// which can't be claimed even then.
     pub(crate) fn expiring(&self) -> Option<(&Version, Moment)> {
-        let Some(Latest::Record { observed, .. }) = &self.latest else { return None };
-        Some((&observed.version, self.held_until().filter(|_| !self.is_paused())?))
+        if self.is_paused() {
+            return None;
+        }
+        Some((self.version()?, self.held_until()?))
     }
 
     /// Whether an operator has paused the record (R15).
@@ -347,18 +388,19 @@ impl Observation {
         matches!(&self.latest, Some(Latest::Record { observed, .. }) if observed.is_paused())
     }
 
-    /// How many pauses are known to be over. Any further one refuses a claim for good (R15).
+    /// How many pauses are known to be over. A claim carries this count, so that any further pause refuses the claim
+    /// for good (R15).
     pub(crate) fn ended_pauses(&self) -> u64 {
         self.ended_pauses
     }
 
-    /// The record, if this crate holds it, and since when this version is known.
+    /// The record and when its version was first seen, if its holder is a client of this crate.
     pub(super) fn held(&self) -> Option<(&ObservedRecord, Moment)> {
         self.in_use().filter(|(observed, _)| observed.writer == Writer::Ours)
     }
 
-    /// The owner name of the candidate that was to lead next, once the term before is released. After an expired lease
-    /// nobody goes first: the successor may have crashed too.
+    /// The owner name of the candidate that is to lead next, once the previous term is released. After a lease has
+    /// expired, no candidate goes first, because the successor may have crashed too.
     pub(super) fn successor(&self) -> Option<&str> {
         match &self.latest {
             Some(Latest::Record { observed, .. }) if observed.released && observed.writer == Writer::Ours => {
@@ -368,7 +410,7 @@ impl Observation {
         }
     }
 
-    /// Since when this version is known, if it is the latest.
+    /// When `version` was first seen, if it is the latest version.
     pub(crate) fn known_since(&self, version: &Version) -> Option<Moment> {
         match &self.latest {
             Some(Latest::Record { observed, first_seen, .. }) if observed.version == *version => {
@@ -378,27 +420,31 @@ impl Observation {
         }
     }
 
-    /// A number of the next acquisition on which the clients of a lock agree: its token, or else a digest of the version
-    /// that it follows.
+    /// A number for the next acquisition of a lock, which all clients calculate alike: the next fencing token, or
+    /// without fencing tokens a checksum of the last version.
     pub(super) fn turn_number(&self) -> u64 {
-        let version = match &self.latest {
+        let last_version = match &self.latest {
             Some(Latest::Record { observed, .. }) if observed.fencing_token.is_some() => {
                 return self.next_fencing_token();
             }
             Some(Latest::Record { observed, .. }) => Some(&observed.version),
-            Some(Latest::Absent(_) | Latest::Malformed(_)) | None => self.older.back(),
+            Some(Latest::Absent(_) | Latest::Malformed(_)) | None => self.older_versions.back(),
         };
-        version.map_or(1, |version| version.as_str().bytes().map(u64::from).sum())
+
+        match last_version {
+            Some(version) => version.as_str().bytes().map(u64::from).sum(),
+            None => 1,
+        }
     }
 
-    /// The token of the next acquisition: above every token that was observed (R6).
+    /// The fencing token of the next acquisition, which is above every fencing token that was observed (R6).
     pub(crate) fn next_fencing_token(&self) -> u64 {
-        self.token_floor.saturating_add(1)
+        self.highest_fencing_token.saturating_add(1)
     }
 }
 
-/// How long a follower waits for the holder. R2: the lease in the record, never the local setting. R14: a quarter more
-/// where the holder keeps no safety margin.
+/// How long a follower waits for the holder. R2: that is the lease in the record, never the follower's own setting.
+/// R14: for a third-party holder it is a quarter longer, because such a holder keeps no safety margin.
 pub(crate) fn lease_to_wait(observed: &ObservedRecord) -> Duration {
     match observed.writer {
         Writer::ThirdParty => observed.lease.saturating_add(observed.lease / 4),
@@ -406,8 +452,9 @@ pub(crate) fn lease_to_wait(observed: &ObservedRecord) -> Duration {
     }
 }
 
-/// R6: the token, where it says which term the record is of. A third-party client may keep an old one.
-fn trusted_token(observed: &ObservedRecord) -> Option<u64> {
+/// R6: the record's fencing token, if it identifies the record's term. A third-party client may keep the fencing token
+/// of an earlier term.
+fn trusted_fencing_token(observed: &ObservedRecord) -> Option<u64> {
     match observed.writer {
         Writer::Ours => observed.fencing_token,
         Writer::ThirdParty | Writer::Newer => None,

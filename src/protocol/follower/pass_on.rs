@@ -8,17 +8,25 @@ use crate::protocol::holder::OwnLease;
 use crate::protocol::types::{FirstSeen, Moment, ObservedRecord, Plan, ReceivedAt, Writer};
 
 impl Observation {
-    /// R7: the work under this lease has ended, and its holder will not renew it. The record still shows it as held, and
-    /// other clients must go by that. But this client knows better, and may claim that very version at once.
+    /// R7: lets this client claim the version of `own` at once, because the work under that lease has ended and its
+    /// holder will not renew it. The record still shows the lease as held, so other clients keep waiting.
     ///
-    /// `token`: the fencing token in the record, if it is one of this lease.
+    /// `fencing_token` is the fencing token in the record, if this lease wrote one.
     pub(in crate::protocol) fn pass_on(&mut self, own: &OwnLease, fencing_token: Option<u64>, now: Moment) {
-        let first_seen = FirstSeen::at_response(ReceivedAt(self.known_since(own.version()).unwrap_or(now)));
-        let (version, lease) = (own.version().clone(), own.lease());
-        // No further write is planned. An instruction may have come since the last one, and would refuse the claim.
-        let (plan, instructions) = (Plan::default(), None);
-        let observed =
-            ObservedRecord { version, lease, released: false, writer: Writer::Ours, fencing_token, plan, instructions };
+        let known_since = self.known_since(own.version()).unwrap_or(now);
+        let first_seen = FirstSeen::at_response(ReceivedAt(known_since));
+
+        let observed = ObservedRecord {
+            version: own.version().clone(),
+            lease: own.lease(),
+            released: false,
+            writer: Writer::Ours,
+            fencing_token,
+            // The holder plans no further write.
+            plan: Plan::default(),
+            // An operator may have paused the record since the last write, but the claim's condition checks that.
+            instructions: None,
+        };
         self.replace(Latest::Record { observed, first_seen, is_passed_on: true });
     }
 }
