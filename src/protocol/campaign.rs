@@ -6,22 +6,23 @@
 //!   │     │  ▲                   │ table check,                │   │              │ only with a fence record
 //!   │     │  └───── held again ──┘ read of the fence record    │   │ failed,      │
 //!   │     ▼                                           refused  │   ▼ out of time  │
-//!   │   answered without the lock                              │  TakingBack ◀────┘
+//!   │   reply without the lock                                 │  TakingBack ◀────┘
 //!   └──────────────────────────────────────────────────────────┴───┴──▶ Leaving, if the caller waits no longer
 //! ```
 //!
 //! Without a claim, the driver asks [`Campaign::step`] what to do, and reports how each request has ended. A claim is a
-//! [`Holder`], which the driver owns and drives. It then asks [`Campaign::step_claim`] whenever that holder has advanced.
+//! [`Holder`], which the driver owns and drives. The driver then calls [`Campaign::step_claim`] whenever that holder
+//! has advanced.
 //!
-//! Each step of a waiting request asks these in order, and the first that has an answer decides:
+//! Without a claim, each step asks these questions in order, until one of them decides what to do:
 //!
 //! 1. [`WaitDeadline`]: is the caller's time over, or does a try pause before its retry?
-//! 2. [`Waiter`]: does another caller of this client go first? Then this one sends nothing.
-//! 3. [`Candidate`]: is the record claimed now, read now, or later? It gets the times of early reads, and of the turns
-//!    that are left to other clients, from [`Contention`](super::pacing::Contention).
+//! 2. [`Waiter`]: does another caller of this client go first? Then this campaign sends nothing.
+//! 3. [`Candidate`]: is the record claimed now, read now, or read later? [`Contention`](super::pacing::Contention)
+//!    tells the candidate when to read early, and when to leave a turn to other clients.
 //!
-//! A campaign only chooses when to read and when to claim. Whether a claim is safe is decided by
-//! [`Observation`](super::Observation), and whether it is won by [`Holder`].
+//! A campaign only chooses when to read and when to claim. [`Observation`](super::Observation) decides whether a claim
+//! is safe, and [`Holder`] decides whether it is won.
 
 mod policy;
 mod steps;
@@ -41,50 +42,55 @@ use super::pacing::{ObservedLock, QueuePosition, Ticket, WaitDeadline, WaitPolic
 use super::releases::Offer;
 use super::types::{Consistency, Moment, SentAt, Version};
 
+/// How far a campaign has got. In all variants, `began` is when the claim began, and `seen` is the fencing token that
+/// was read from the fence record before the claim.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Stage {
     /// The lock is not free, as far as the campaign knows.
     Following,
-    /// The lock may be free, but the caller has preferred another one. It is read again before it is claimed.
+    /// The lock may be free, but the caller tries another lock first. This lock is read again before it is claimed.
     HeldBack,
-    /// The lock is free, and its claim waits for another request.
+    /// The lock is free, but the claim waits for another request, such as the check of the table.
     Preparing,
-    /// The claim waits for the fence record.
+    /// The claim waits for the read of the fence record.
     ReadingFence(Claimable),
-    /// The claim follows at once. `seen`: the token in the fence record.
-    Prepared {
-        claimable: Claimable,
-        seen: Option<u64>,
-    },
+    /// The fence record was read, and the next step begins the claim.
+    Prepared { claimable: Claimable, seen: Option<u64> },
+    /// The claim is not acknowledged yet.
     Claiming {
         began: Moment,
         seen: Option<u64>,
-        /// One of its writes has failed, or is late.
-        is_troubled: bool,
+        /// Whether a write of the claim has failed or is late. Tracked only for locks.
+        has_failed_write: bool,
     },
-    /// R6: the claim was applied, but the caller gets the lease only with a sealed token.
-    Sealing {
-        began: Moment,
-    },
-    Sealed {
-        began: Moment,
-    },
-    /// The next step takes the claim back.
+    /// R6: the claim was applied, but the caller gets the lease only once its fencing token is sealed.
+    Sealing { began: Moment },
+    /// The fencing token is sealed. The next step hands the lease out if it is still held.
+    Sealed { began: Moment },
+    /// The claim has failed, and the next step takes it back.
     GivenUp(TakeBackReason),
-    /// The same, when the caller has gone.
+    /// The caller has gone, and the next step takes the claim back.
     Withdrawn,
-    /// The claim may have been applied, and would then block the key for a lease. So it is released.
+    /// The claim is being released, because it may have been applied and would then block the key for a lease.
     TakingBack(TakeBackReason),
-    /// The same, when the caller has gone or has its answer.
+    /// The claim is being released, and no other follows, because the caller has gone or has got its reply.
     Leaving,
 }
 
-/// What a try has done so that it says "held" only of a lock that is.
+/// The extra checks that a try makes before it reports that the lock is held.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct TryRechecks {
-    /// It waits for a release of its own client: how many were over before, and until when at most.
-    release: Option<(u32, Moment)>,
+    own_release: Option<OwnReleaseWait>,
+    /// Whether the try has repeated its read, because responses contradicted each other.
     has_read_again: bool,
+}
+
+/// The wait of a try for a release that its own client has in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct OwnReleaseWait {
+    /// How many releases of the key were over when the wait began. The wait ends when that count changes.
+    releases_over: u32,
+    deadline: Moment,
 }
 
 /// One acquisition until its lease is won. `E` is the driver's error type.
@@ -94,86 +100,105 @@ pub(crate) struct Campaign<E> {
     stage: Stage,
     candidate: Candidate,
     wait_deadline: WaitDeadline,
-    /// Only callers that wait for their turn at a lock have one.
+    /// The caller's place in its client's queue for the lock. `None` for tries, elections and the slots of shards.
     waiter: Option<Waiter>,
-    /// A read or a claim has ended, with or without an answer. Until then the client's knowledge may be outdated.
+
+    /// Whether a read or a claim of this campaign has ended, with or without a response. Until then, what the client
+    /// knows of the record may be outdated.
     has_read: bool,
-    /// The read in flight is a [fresh read](super::pacing::FreshReads).
+    /// Whether the read in flight is a [fresh read](super::pacing::FreshReads).
     is_fresh_read: bool,
-    /// The [`Choice`](super::Choice) of its caller counts its claim as promising.
+    /// Whether the caller's [`Choice`](super::Choice) counts this campaign's claim as promising.
     pub(super) is_counted_by_choice: bool,
-    /// The client knows nothing of this lock, so the first response counts for [`OptimisticClaims`](super::pacing::OptimisticClaims).
+    /// Whether the client has never seen this lock. The first response then tells
+    /// [`OptimisticClaims`](super::pacing::OptimisticClaims) whether new keys tend to have a record.
     is_new_key: bool,
-    /// Of the latest request.
-    last_failure: Option<Failure<E>>,
-    /// Of the latest claim, until the record shows a lease that is not over. Other reads do not explain it.
-    claim_failure: Option<Failure<E>>,
-    certainty: TryRechecks,
-    /// The version that the latest claim replaces.
-    claimed: Option<Version>,
-    /// Its claim is being released, which [`KnownKey`] counts.
+    /// Whether [`KnownKey`] counts a release in progress for this campaign, whose claim is being taken back.
     is_releasing: bool,
-    /// When to check next whether this client may claim at all.
-    probe_at: Moment,
+
+    /// Why the latest request failed. `None` if it succeeded.
+    last_failure: Option<Failure<E>>,
+    /// Why the latest claim failed. Successful reads clear this only if they show the lock held, because otherwise the
+    /// failed claim is still the reason why the caller waits.
+    claim_failure: Option<Failure<E>>,
+    try_rechecks: TryRechecks,
+    /// The version that the latest claim replaces.
+    claimed_version: Option<Version>,
+    /// When to check next whether this client has the permission to claim. `None` if no check is needed.
+    next_probe: Option<Moment>,
 }
 
 /// Waiting for a free lock.
 impl<E: RequestError> Campaign<E> {
-    /// Joins the queue of the key. The driver must call [`leave`](Self::leave), however the campaign ends.
+    /// Begins a campaign, and joins the key's queue if the caller waits for a lock. The driver must call
+    /// [`leave`](Self::leave), however the campaign ends.
     pub(crate) fn new(policy: CampaignPolicy, client: &mut Client<'_, E>) -> Self {
+        // A lock that probably has no record is claimed without a read.
         let lock = policy.lock();
         let may_create = lock.creation == Creation::Allowed;
         let is_new_key = lock.takes_turns && may_create && !policy.deletes && client.key.observation.is_unknown();
         let create_first =
             if is_new_key { client.all_keys.optimistic_claims.are_enabled() } else { may_create && policy.deletes };
-        let probes = matches!(policy.goal, Goal::Election { may_lead: true, .. }) && !client.key.may_claim;
-        // The SDK repeats a throttled request too. With its pauses, a try still fails within one operation timeout.
+        let candidate = policy.candidate(create_first);
+
+        // A throttled try is repeated for only half of the operation timeout, because the SDK's own retries add to
+        // that.
         let retries_until = client.now.after(policy.timing.late / 2);
-        let queues = lock.takes_turns && policy.wait != WaitPolicy::Try;
         let mut wait_deadline = WaitDeadline::new(policy.wait, lock.takeover, retries_until);
-        // A caller with a choice gives the other locks a head start. If the guess is wrong, that is all that it costs.
-        let seems_sick = lock.choices > 1 && client.key.has_failed_claim;
-        if seems_sick {
+
+        // If the last claim of this key failed, a caller that wants any of several locks tries the others first. If the
+        // key works again, that costs only a short delay.
+        let mut stage = Stage::Following;
+        if lock.choices > 1 && client.key.has_failed_claim {
             wait_deadline.pause_first(policy.attempt_timeout / 4, client.now);
+            stage = Stage::HeldBack;
         }
+
+        let joins_queue = lock.takes_turns && policy.wait != WaitPolicy::Try;
+        let waiter = if joins_queue { Some(Waiter::join(wait_deadline.end(), client)) } else { None };
+
+        let needs_probe = policy.may_lead() && !client.key.may_claim;
+        let next_probe = if needs_probe { Some(Moment::default()) } else { None };
+
         Self {
-            stage: if seems_sick { Stage::HeldBack } else { Stage::Following },
-            candidate: policy.candidate(create_first),
-            waiter: queues.then(|| Waiter::join(wait_deadline.end(), client)),
+            policy,
+            stage,
+            candidate,
             wait_deadline,
+            waiter,
+            has_read: false,
             is_fresh_read: false,
             is_counted_by_choice: false,
-            has_read: false,
             is_new_key,
+            is_releasing: false,
             last_failure: None,
             claim_failure: None,
-            certainty: TryRechecks::default(),
-            claimed: None,
-            is_releasing: false,
-            probe_at: if probes { Moment::default() } else { Moment::NEVER },
-            policy,
+            try_rechecks: TryRechecks::default(),
+            claimed_version: None,
+            next_probe,
         }
     }
 
-    /// The campaign is over, or its driver is dropped. The next caller of the queue goes on.
+    /// Leaves the key's queue, so that the next caller can continue. Call this when the campaign is over, or when its
+    /// driver is dropped.
     pub(crate) fn leave(&mut self, client: &mut Client<'_, E>) {
-        self.note_releasing(false, client);
+        self.set_releasing(false, client);
         if let Some(waiter) = self.waiter.take() {
             waiter.leave(client);
         }
     }
 
-    /// By which [`Tickets::woken`](super::pacing::Tickets::woken) names this campaign.
+    /// The ticket that identifies this campaign in [`Tickets::woken`](super::pacing::Tickets::woken).
     pub(crate) fn ticket(&self) -> Option<Ticket> {
         self.waiter.as_ref().map(Waiter::ticket)
     }
 
-    /// Whether the key's [news](KnownKey::take_release_change) end its wait.
+    /// Whether the campaign must step again when a [release of the key changes](KnownKey::take_release_change).
     pub(crate) fn awaits_release_change(&self) -> bool {
-        self.certainty.release.is_some()
+        self.try_rechecks.own_release.is_some()
     }
 
-    /// When the caller's time is over. Each step may move it.
+    /// When the caller's time is over. Each step may move this deadline.
     pub(crate) fn deadline(&self) -> Option<Moment> {
         self.wait_deadline.end()
     }
@@ -184,116 +209,141 @@ impl<E: RequestError> Campaign<E> {
         !matches!(self.stage, Following | HeldBack | Preparing | ReadingFence(_) | Prepared { .. })
     }
 
-    /// Whether it has a claim that will probably be handed out soon, so that its caller claims no other lock (I13).
+    /// Whether the campaign has a claim that will probably be handed out soon, so that its caller should claim no other
+    /// lock (I13).
     pub(super) fn has_promising_claim(&self) -> bool {
         match self.stage {
-            Stage::Claiming { is_troubled, .. } => !is_troubled,
+            Stage::Claiming { has_failed_write, .. } => !has_failed_write,
             Stage::Sealing { .. } | Stage::Sealed { .. } => true,
             _ => false,
         }
     }
 
-    /// What to do next, while there is no claim.
+    /// Returns what the driver must do next, while there is no claim.
     pub(crate) fn step(&mut self, client: &mut Client<'_, E>, conditions: Conditions<E>) -> CampaignStep<E> {
         invariant!(!self.has_claim(), "R7: nothing new begins before the last claim is resolved");
-        let is_held_back = conditions.is_held_back;
-        if let Some(waiter) = self.waiter.as_ref().filter(|_| !is_held_back) {
+        if !conditions.is_held_back
+            && let Some(waiter) = &self.waiter
+        {
             waiter.may_claim(client);
         }
+
         let mut step = loop {
-            if let Some(step) = self.next_step(client, &conditions) {
+            if let Some(step) = self.decide(client, &conditions) {
                 break step;
             }
         };
+
+        // If a caller with a deadline must learn whether the lock is held now, this read serves that purpose too.
         if let CampaignStep::Read { consistency, .. } = &mut step {
             self.is_fresh_read = client.key.fresh_reads.are_wanted() && self.policy.lock().takes_turns;
             if self.is_fresh_read {
                 *consistency = Consistency::Strong;
             }
         }
+
         let claims = matches!(step, CampaignStep::Claim { .. });
         invariant!(claims == self.has_claim(), "the driver gets each claim that begins");
-        invariant!(!(claims && is_held_back), "I13: a caller begins no claim beside a promising one");
-        self.check(client);
+        invariant!(!(claims && conditions.is_held_back), "I13: a caller begins no claim beside a promising one");
+        self.check_invariants(client);
         step
     }
 
-    /// What is true after each step, with a claim or without.
-    fn check(&self, client: &Client<'_, E>) {
+    /// Checks what must be true after each step, with or without a claim.
+    fn check_invariants(&self, client: &Client<'_, E>) {
         invariant!(self.ticket().is_none_or(|ticket| client.key.queue.contains(ticket)), "I12: a waiter is queued");
         invariant!(!self.is_releasing || client.key.releases.running > 0, "the client counts the release of a claim");
         invariant!(!self.is_releasing || self.has_claim(), "only a claim is taken back");
+
         let needs_fence_record = matches!(
             self.stage,
             Stage::ReadingFence(_) | Stage::Prepared { .. } | Stage::Sealing { .. } | Stage::Sealed { .. }
         );
-        invariant!(
-            !needs_fence_record || self.policy.fencing == FencingTokenSource::FenceRecord,
-            "only a fence record is sealed"
-        );
+        invariant!(!needs_fence_record || self.policy.has_fence_record(), "only a fence record is sealed");
     }
 
-    /// The checks go from what ends the campaign to what only delays it. `None` if the campaign's place in the queue has
-    /// changed, so that it must decide again.
-    fn next_step(&mut self, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
+    /// Chooses the next step. Reasons to end the campaign are checked before reasons to delay it. Returns `None` if the
+    /// campaign's place in the queue has changed, so that it must decide again.
+    fn decide(&mut self, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
         // The fence record was read for this very claim. Deciding anew would need another read.
         if let Stage::Prepared { claimable, seen } = &self.stage
             && !conditions.is_held_back
         {
             return Some(self.claim(&claimable.clone(), *seen, client));
         }
-        // Before every wait, so that a caller whose time is over is answered wherever it stands in the queue.
-        if let Some(answer) = self.answer(client, conditions) {
-            return Some(answer);
+
+        // This comes before every wait, so that a caller whose time is over gets its reply wherever it is in the queue.
+        if let Some(reply) = self.reply_without_claim(client, conditions) {
+            return Some(reply);
         }
-        // These two concern tries, which have no place in the queue.
-        if let Some(wait) = self.awaits_own_release(client) {
-            return Some(wait);
+
+        // These two waits come before the queue, because they also apply to tries, which are not queued.
+        if let Some(step) = self.wait_for_own_release(client) {
+            return Some(step);
         }
         if let Some(until) = self.wait_deadline.pauses_until(client.now) {
             return Some(CampaignStep::Wait(Some(until)));
         }
+
         let wakes_at = match self.position(client) {
-            QueuePosition::Head => return self.step_as_head(client, conditions),
+            QueuePosition::Head => return self.decide_as_head(client, conditions),
             QueuePosition::Behind => None,
             QueuePosition::BehindOwnHolder(until) => Some(until),
         };
-        if self.begin_wait() {
-            // From now on the reads of others count for this caller, and the latest one may answer it already.
+        let is_first_wait = self.begin_wait();
+        if is_first_wait {
+            // From now on the reads of other callers count for this caller, and the latest one may already end its
+            // wait.
             return None;
         }
         Some(CampaignStep::Wait(wakes_at))
     }
 
-    /// No other caller of this client goes first, so the candidate decides by the record. `None` if this caller lets
-    /// another one go first after all.
-    fn step_as_head(&mut self, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
+    /// Chooses the next step when no other caller of this client is ahead in the queue, so that the record decides.
+    /// Returns `None` if this caller lets another caller go first after all.
+    fn decide_as_head(&mut self, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
         self.candidate.set_paused(conditions.is_paused);
         self.yield_to_others(client);
         let mut next = self.candidate.next(&client.key.observation, client.now);
-        let (is_free, end) = (self.is_free(client), self.deadline().unwrap_or(Moment::NEVER));
-        // While requests fail, later callers get that failure, and add no load.
+
+        // The head also serves later callers with short deadlines: it reads for them, and leaves them a free lock.
+        // While requests fail, those callers get the failure instead, so that they add no load.
+        let is_free = self.is_free(client);
+        let deadline = self.deadline().unwrap_or(Moment::NEVER);
         let is_failing = self.last_failure.is_some() || self.claim_failure.is_some();
-        if let Some(waiter) = self.waiter.as_mut().filter(|_| !is_failing) {
-            if is_free && waiter.yields_free_lock(end, client) {
+        if !is_failing && let Some(waiter) = &mut self.waiter {
+            if is_free {
+                let has_yielded = waiter.yields_free_lock(deadline, client);
+                if has_yielded {
+                    self.stage = Stage::Following;
+                    return None;
+                }
+            } else if matches!(next, Next::Wait(_)) {
+                let reads_for_other = waiter.reads_for_other(client);
+                if reads_for_other {
+                    next = Next::Read(Consistency::Strong);
+                }
+            }
+        }
+
+        // In an overloaded queue, this caller would time out before the response to its request. So just before a
+        // request, the queue may make a caller with more time the head.
+        let sends_request = !matches!(next, Next::Wait(_));
+        if sends_request && let Some(waiter) = &self.waiter {
+            let has_given_way = waiter.gives_way(client);
+            if has_given_way {
                 self.stage = Stage::Following;
                 return None;
             }
-            if !is_free && matches!(next, Next::Wait(_)) && waiter.reads_for_other(client) {
-                next = Next::Read(Consistency::Strong);
-            }
         }
-        // Only a request is worth giving away: in an overloaded queue it would be answered when this caller has gone.
-        let sends_request = !matches!(next, Next::Wait(_));
-        if sends_request && self.waiter.as_ref().is_some_and(|waiter| waiter.gives_way(client)) {
-            self.stage = Stage::Following;
-            return None;
-        }
-        let step = self.follow(next, client, conditions);
-        // A lock that is being passed on waits for the claim of the head. If none follows now, it is released instead.
-        let is_claiming = matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence);
+
+        let step = self.follow_candidate(next, client, conditions);
+
+        // A lock that this client is passing on waits for the head's claim. If no head claims now, it is released
+        // instead.
         let Some(waiter) = &self.waiter else { return Some(step) };
-        let has_new_head = self.stage == Stage::HeldBack && waiter.steps_aside(client);
+        let is_claiming = matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence);
+        let has_new_head = if self.stage == Stage::HeldBack { waiter.steps_aside(client) } else { false };
         if !is_claiming && !has_new_head {
             client.key.releases.decline();
         }
@@ -304,41 +354,39 @@ impl<E: RequestError> Campaign<E> {
         matches!(client.key.observation.verdict(client.now, self.policy.absence()), Verdict::Free { .. })
     }
 
-    /// What the response to a fresh read has shown.
-    fn seen(&self, client: &Client<'_, E>) -> ObservedLock {
+    /// The state of the lock, as it is reported to the callers that wait for a fresh read.
+    fn observed_lock(&self, client: &Client<'_, E>) -> ObservedLock {
         if self.is_free(client) { ObservedLock::Free(client.key.observation.turn_number()) } else { ObservedLock::Held }
     }
 
-    /// Does what the candidate asks for.
-    fn follow(&mut self, next: Next, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> CampaignStep<E> {
+    /// Turns the candidate's decision `next` into a step for the driver.
+    fn follow_candidate(
+        &mut self,
+        next: Next,
+        client: &mut Client<'_, E>,
+        conditions: &Conditions<E>,
+    ) -> CampaignStep<E> {
         let was_held_back = self.stage == Stage::HeldBack;
         self.stage = if matches!(next, Next::Claim(_)) { Stage::Preparing } else { Stage::Following };
+
         let is_try = self.wait_deadline.is_try();
         match next {
             Next::Claim(_) if conditions.is_held_back => {
                 self.stage = Stage::HeldBack;
                 CampaignStep::Wait(None)
             }
-            // Rivals were faster at the other lock, and probably at this one too. A read costs a tenth of a refused claim.
+            // Other clients were faster at the lock that the caller tried first, and probably at this lock too. So read
+            // before claiming, which costs a tenth of a refused claim.
             Next::Claim(_) if was_held_back => self.read(Consistency::Eventual),
             Next::Claim(claimable) => self.prepare(claimable, client, conditions),
-            Next::Read(_) | Next::Wait(_) if is_try && self.has_read => {
-                if self.tries_again(client) {
-                    return CampaignStep::Wait(self.wait_deadline.pauses_until(client.now));
-                }
-                // Another caller's read has overtaken this one, and contradicts it.
-                let is_doubtful = self.last_failure.is_none() && client.key.observation.is_doubtful();
-                if is_doubtful && !std::mem::replace(&mut self.certainty.has_read_again, true) {
-                    return self.read(Consistency::Strong);
-                }
-                self.last_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail)
-            }
+
+            Next::Read(_) | Next::Wait(_) if is_try && self.has_read => self.conclude_try(client),
             Next::Read(consistency) => self.read(consistency),
             Next::Wait(_) if is_try => self.read(Consistency::Eventual),
-            // Otherwise a missing permission would show only when this candidate has to take over. A denial is checked
-            // again as rarely as everything else that needs an operator (R13).
-            Next::Wait(until) if self.last_failure.is_none() && client.now >= self.probe_at => {
-                self.probe_at = client.now.after(self.policy.poll_interval.saturating_mul(SLOWDOWN));
+
+            // Without a probe, a missing permission would show only when this candidate has to take over.
+            Next::Wait(until) if self.is_probe_due(client.now) => {
+                self.postpone_probe(client.now);
                 CampaignStep::Probe(until)
             }
             Next::Wait(until) => {
@@ -348,106 +396,155 @@ impl<E: RequestError> Campaign<E> {
         }
     }
 
-    /// A lock that this client is releasing is not held, although its record may still say so. So a try waits for one such
-    /// release, as long as for a request.
-    fn awaits_own_release(&mut self, client: &Client<'_, E>) -> Option<CampaignStep<E>> {
+    /// Decides about a try whose read or claim did not get it the lock: the try is repeated, reads once more, or ends.
+    fn conclude_try(&mut self, client: &Client<'_, E>) -> CampaignStep<E> {
+        let is_restarted = self.restart_throttled_try(client);
+        if is_restarted {
+            return CampaignStep::Wait(self.wait_deadline.pauses_until(client.now));
+        }
+
+        if let Some(failure) = self.last_failure.take() {
+            return CampaignStep::Fail(failure);
+        }
+
+        // The response to another caller's read has overtaken this try's response, and contradicts it.
+        if client.key.observation.is_doubtful() && !self.try_rechecks.has_read_again {
+            self.try_rechecks.has_read_again = true;
+            return self.read(Consistency::Strong);
+        }
+        CampaignStep::Held
+    }
+
+    /// Makes a try wait while its own client releases the lock, because the lock is not held then, although its record
+    /// may still say so. The try waits for one such release, and for one operation timeout at most.
+    fn wait_for_own_release(&mut self, client: &Client<'_, E>) -> Option<CampaignStep<E>> {
         let releases = &client.key.releases;
         if releases.running == 0 || !self.wait_deadline.is_try() {
             return None;
         }
-        let limit = client.now.after(self.policy.timing.late);
-        match *self.certainty.release.get_or_insert((releases.over, limit)) {
-            (over, _) if over != releases.over => None,
-            (_, until) if client.now < until => Some(CampaignStep::Wait(Some(until))),
-            _ => Some(CampaignStep::Fail(Failure::TooSlow)),
+
+        let deadline = client.now.after(self.policy.timing.late);
+        let new_wait = OwnReleaseWait { releases_over: releases.over, deadline };
+        let wait = *self.try_rechecks.own_release.get_or_insert(new_wait);
+
+        if wait.releases_over != releases.over {
+            None
+        } else if client.now < wait.deadline {
+            Some(CampaignStep::Wait(Some(wait.deadline)))
+        } else {
+            Some(CampaignStep::Fail(Failure::TooSlow))
         }
     }
 
-    /// A try that DynamoDB has throttled, or that met a conflict, begins anew after a pause. Neither says that the lock
-    /// is held, and both are often over soon.
-    fn tries_again(&mut self, client: &Client<'_, E>) -> bool {
+    /// Restarts a try after a pause if DynamoDB has throttled it, or if it met a transaction conflict. Neither error
+    /// means that the lock is held, and both are often over soon. Returns whether the try is restarted.
+    fn restart_throttled_try(&mut self, client: &Client<'_, E>) -> bool {
         let is_throttled =
             matches!(&self.last_failure, Some(Failure::Request(error)) if error.class() == ClaimFailure::Throttled);
-        let again = is_throttled && self.wait_deadline.plan_retry(client.now, client.random.backoff());
-        if again {
-            // The retry sets the pace, so the backoff of the last candidate must not count too.
-            self.candidate = self.policy.candidate(false);
-            self.has_read = false;
-            self.last_failure = None;
-            self.claim_failure = None;
+        if !is_throttled {
+            return false;
         }
-        again
+
+        let has_time_to_retry = self.wait_deadline.plan_retry(client.now, client.random.backoff());
+        if !has_time_to_retry {
+            return false;
+        }
+
+        // The retry has its own pause. A new candidate is needed so that the old candidate's backoff is not added to
+        // it.
+        self.candidate = self.policy.candidate(false);
+        self.has_read = false;
+        self.last_failure = None;
+        self.claim_failure = None;
+        true
     }
 
-    /// The end of the wait, if the caller is to be answered without a claim.
-    fn answer(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
+    /// The step that ends the campaign with a reply to the caller, if there is a reason to wait no longer.
+    fn reply_without_claim(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
+        // A caller that waits beyond its deadline for a dead holder's lease gives up when the holder seems alive.
         let is_current = self.wait_deadline.watches() && self.knows_record(client);
-        if self.wait_deadline.watch(
-            &client.key.observation,
-            is_current,
-            self.policy.timing.validity,
-            conditions.wall,
-            client.now,
-        ) {
-            // The change may be the release of a claim of this campaign that failed.
-            return Some(self.claim_failure.take().map_or(CampaignStep::Held, CampaignStep::Fail));
+        let validity = self.policy.timing.validity;
+        let gives_up =
+            self.wait_deadline.watch(&client.key.observation, is_current, validity, conditions.wall, client.now);
+        if gives_up {
+            // If a claim of this campaign failed, its own release may have changed the record, and not a live holder.
+            return match self.claim_failure.take() {
+                Some(failure) => Some(CampaignStep::Fail(failure)),
+                None => Some(CampaignStep::Held),
+            };
         }
+
         if client.is_closing {
             return Some(CampaignStep::Fail(Failure::ShutDown));
         }
+        // An election continues after every error, and has no deadline.
         if self.policy.is_election() {
             return None;
         }
-        if let Some(failure) = self.last_failure.take_if(|failure| !failure.is_transient()) {
+
+        let permanent_failure = self.last_failure.take_if(|failure| !failure.is_transient());
+        if let Some(failure) = permanent_failure {
             return Some(CampaignStep::Fail(failure));
         }
         if self.wait_deadline.is_over(client.now) {
-            let failure = self.last_failure.take().or_else(|| self.claim_failure.take());
-            return Some(CampaignStep::Fail(failure.unwrap_or_else(|| self.timed_out(client))));
+            return Some(CampaignStep::Fail(self.take_timeout_cause(client)));
         }
-        (conditions.can_reenter && self.policy.lock().reentry == Reentry::Allowed).then(|| {
+
+        if conditions.can_reenter && self.policy.lock().reentry == Reentry::Allowed {
             self.note_served();
-            CampaignStep::Reenter
-        })
+            return Some(CampaignStep::Reenter);
+        }
+        None
     }
 
-    /// Why the time to wait was not enough, although no request has failed.
-    fn timed_out(&self, client: &Client<'_, E>) -> Failure<E> {
+    /// Why the caller's time ran out before a claim began.
+    fn take_timeout_cause(&mut self, client: &Client<'_, E>) -> Failure<E> {
+        if let Some(failure) = self.last_failure.take() {
+            return failure;
+        }
+        if let Some(failure) = self.claim_failure.take() {
+            return failure;
+        }
+
         match self.stage {
-            Stage::Preparing | Stage::ReadingFence(_) if !self.was_just_answered(client) => Failure::TooSlow,
-            _ if self.has_read => self.not_free(client),
-            _ => self.failure_ahead(client).unwrap_or_else(|| self.not_free(client)),
+            Stage::Preparing | Stage::ReadingFence(_) if !self.has_recent_response(client) => Failure::TooSlow,
+            _ if self.has_read => self.held_or_too_slow(client),
+            _ => self.failure_ahead(client).unwrap_or_else(|| self.held_or_too_slow(client)),
         }
     }
 
-    /// A caller is told that the lock was held only if it was, during the call. Otherwise its time went into requests.
-    fn not_free(&self, client: &Client<'_, E>) -> Failure<E> {
+    /// The failure for a caller that timed out without an error. A queued caller is told that the lock was held only if
+    /// it was seen held during the call. Otherwise the caller's time went into requests.
+    fn held_or_too_slow(&self, client: &Client<'_, E>) -> Failure<E> {
         let was_held = self.waiter.as_ref().is_none_or(|waiter| waiter.has_seen_held(client));
         if was_held { Failure::NotFree } else { Failure::TooSlow }
     }
 
-    /// Whether the store has shown the record during this campaign: to it, or to a waiter ahead of it.
+    /// Whether a response has shown the record during this campaign, either to the campaign or to a waiter ahead of it.
     fn knows_record(&self, client: &Client<'_, E>) -> bool {
         if self.has_read {
-            self.last_failure.is_none()
-        } else {
-            let has_seen_held = self.waiter.as_ref().is_some_and(|waiter| waiter.has_seen_held(client));
-            has_seen_held && self.has_waited() && self.failure_ahead(client).is_none()
+            return self.last_failure.is_none();
         }
+
+        let has_seen_held = self.waiter.as_ref().is_some_and(|waiter| waiter.has_seen_held(client));
+        has_seen_held && self.has_waited() && self.failure_ahead(client).is_none()
     }
 
-    /// A try waits for one operation at most.
+    /// The step that reads the record with at least this consistency.
     fn read(&self, consistency: Consistency) -> CampaignStep<E> {
-        // A try needs to know whether the lock is held now, and a caller that must not create the record whether it
-        // exists now.
-        let is_strong = self.wait_deadline.is_try() || self.policy.lock().creation == Creation::Refused;
-        CampaignStep::Read {
-            consistency: if is_strong { Consistency::Strong } else { consistency },
-            within: self.wait_deadline.is_try().then_some(self.policy.timing.late),
-        }
+        // A try needs to know whether the lock is held now. A caller that must not create the record needs to know
+        // whether the record exists now.
+        let is_try = self.wait_deadline.is_try();
+        let needs_strong_read = is_try || self.policy.lock().creation == Creation::Refused;
+        let consistency = if needs_strong_read { Consistency::Strong } else { consistency };
+
+        // A try has no deadline, so its read is limited to one operation timeout.
+        let within = if is_try { Some(self.policy.timing.late) } else { None };
+        CampaignStep::Read { consistency, within }
     }
 
-    /// A read was answered, and the driver has observed its result. `obstacle`: why the item is not taken over (R14).
+    /// Reports the response to a read, which the driver has already passed to the key's observation. `obstacle` is the
+    /// reason why the record must not be taken over, if there is one (R14).
     pub(crate) fn read_succeeded(
         &mut self,
         sent: SentAt,
@@ -455,64 +552,95 @@ impl<E: RequestError> Campaign<E> {
         obstacle: Option<E>,
         client: &mut Client<'_, E>,
     ) {
-        self.note_response(is_absent, client);
-        if std::mem::take(&mut self.is_fresh_read) {
-            let seen = if obstacle.is_some() { ObservedLock::Nothing } else { self.seen(client) };
-            client.key.fresh_reads.on_result(sent.0, seen);
+        self.note_request_ended(is_absent, client);
+        if self.is_fresh_read {
+            self.is_fresh_read = false;
+            let lock = if obstacle.is_some() { ObservedLock::Nothing } else { self.observed_lock(client) };
+            client.key.fresh_reads.on_result(sent.0, lock);
         }
+
         self.last_failure = obstacle.map(Failure::Request);
-        if client.key.observation.held_until() > Some(client.now) {
+        let is_held = client.key.observation.held_until().is_some_and(|until| until > client.now);
+        if is_held {
             self.claim_failure = None;
         }
+
         self.candidate.read_succeeded(&client.key.observation, sent, client.now);
-        self.note_demand(client);
+        self.note_record_seen(client);
     }
 
     pub(crate) fn read_failed(&mut self, error: E, client: &mut Client<'_, E>) {
-        self.note_response(false, client);
-        if std::mem::take(&mut self.is_fresh_read) {
+        self.note_request_ended(false, client);
+        if self.is_fresh_read {
+            self.is_fresh_read = false;
             client.key.fresh_reads.on_result(client.now, ObservedLock::Nothing);
         }
-        self.failed(Failure::Request(error), client);
+
+        self.back_off(Failure::Request(error), client);
     }
 
-    /// R15: the names under which this candidate accepts a nomination, after a read. Accepting asks the leader to step
-    /// down, and shows that the candidate may write the record. If that fails, the next read shows the nomination again.
+    /// R15: returns this candidate's names if it accepts a nomination that its latest read has shown.
+    ///
+    /// The driver accepts by asking the leader to step down, which also proves that this candidate may write the
+    /// record. If that write fails, the next read shows the nomination again.
     pub(crate) fn nomination(
         &self,
         client: &Client<'_, E>,
         table: impl FnOnce() -> Table<E>,
     ) -> Option<&CandidateNames> {
         let names = self.candidate.nomination(&client.key.observation, client.now)?;
-        (self.last_failure.is_none() && !matches!(table(), Table::Unusable(_))).then_some(names)
+        if self.last_failure.is_some() {
+            return None;
+        }
+
+        match table() {
+            Table::Unchecked | Table::Usable => Some(names),
+            Table::Unusable(_) => None,
+        }
     }
 
-    /// The store has shown that it would accept a claim.
+    fn is_probe_due(&self, now: Moment) -> bool {
+        self.last_failure.is_none() && self.next_probe.is_some_and(|due| now >= due)
+    }
+
+    /// R13: only an operator can grant a missing permission, so probes are as rare as the reads of a blocked record.
+    fn postpone_probe(&mut self, now: Moment) {
+        let probe_interval = self.policy.poll_interval.saturating_mul(SLOWDOWN);
+        self.next_probe = Some(now.after(probe_interval));
+    }
+
+    /// Reports that the probe has shown that this client has the permission to claim.
     pub(crate) fn probe_succeeded(&mut self, client: &mut Client<'_, E>) {
-        self.probe_at = Moment::NEVER;
+        self.next_probe = None;
         client.key.may_claim = true;
     }
 
-    /// The store has denied a request, so the permission to claim is in doubt. Returns whether this campaign probes it.
+    /// Reports that the store has denied a request, so that the permission to claim is in doubt. Returns whether this
+    /// campaign probes that permission, which only the candidates of elections do.
     pub(crate) fn probe_again(&mut self, client: &mut Client<'_, E>) -> bool {
-        let probes = matches!(self.policy.goal, Goal::Election { may_lead: true, .. });
-        if probes && self.probe_at == Moment::NEVER {
-            self.probe_at = client.now;
+        if !self.policy.may_lead() {
+            return false;
+        }
+
+        if self.next_probe.is_none() {
+            self.next_probe = Some(client.now);
             client.key.may_claim = false;
         }
-        probes
+        true
     }
 
-    /// A read or a claim has ended.
-    fn note_response(&mut self, is_absent: bool, client: &mut Client<'_, E>) {
+    /// Notes that a read or a claim has ended. `is_absent` says whether it has shown that there is no record.
+    fn note_request_ended(&mut self, is_absent: bool, client: &mut Client<'_, E>) {
         self.has_read = true;
-        if std::mem::take(&mut self.is_new_key) {
+        if self.is_new_key {
+            self.is_new_key = false;
             client.all_keys.optimistic_claims.found(is_absent);
             self.candidate.read_first();
         }
     }
 
-    fn failed(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+    /// Notes a failed request, and delays the next read.
+    fn back_off(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
         self.has_read = true;
         self.candidate.failed(failure.is_transient(), client.now, client.random.backoff());
         self.last_failure = Some(failure);
@@ -522,51 +650,62 @@ impl<E: RequestError> Campaign<E> {
 
 /// Preparing the claim of a free lock.
 impl<E: RequestError> Campaign<E> {
+    /// Returns the claim, or the step that must come before it.
     fn prepare(
         &mut self,
         claimable: Claimable,
         client: &mut Client<'_, E>,
         conditions: &Conditions<E>,
     ) -> CampaignStep<E> {
-        // The candidate passes the time, and must have passed the true one.
+        // The candidate could have got a `Claimable` too early by passing a wrong time. No type prevents that.
         invariant!(
             client.key.observation.claimable(client.now, self.policy.absence()).as_ref() == Some(&claimable),
             "R2, R6: a claim replaces a version that is free or creates the record, with a token above all that were seen"
         );
-        let is_confirmed = self.has_read && self.last_failure.is_none();
+
+        let has_current_response = self.has_read && self.last_failure.is_none();
         if claimable.expected().is_none() && self.policy.lock().creation == Creation::Refused {
-            // Neither the cache nor a failed read shows that the record is absent now.
-            return if is_confirmed { CampaignStep::Fail(Failure::NoRecord) } else { self.read(Consistency::Strong) };
+            // Neither the cache nor a failed read proves that the record is absent now.
+            if !has_current_response {
+                return self.read(Consistency::Strong);
+            }
+            return CampaignStep::Fail(Failure::NoRecord);
         }
         if conditions.lacks_attributes {
             return self.read(Consistency::Strong);
         }
-        let unusable = match &conditions.table {
-            // R14: the table is checked before the first claim, as soon as the store answers.
-            Table::Unchecked if is_confirmed => {
+
+        let table_error = match &conditions.table {
+            // R14: the table is checked before the first claim, as soon as the store responds.
+            Table::Unchecked if has_current_response => {
                 return CampaignStep::CheckTable { is_try: self.wait_deadline.is_try() };
             }
             Table::Unchecked => return self.read(Consistency::Eventual),
             Table::Usable => None,
             Table::Unusable(error) => Some(error),
         };
+
+        // A collision that is known only from the cache may be over.
         if conditions.collision.is_some() && !self.has_read {
             return self.read(Consistency::Strong);
         }
-        // Nothing new is claimed in a table that no longer guarantees mutual exclusion, nor over other state. And a
-        // leadership always has a token.
-        let no_fencing_token = conditions.no_fencing_token.as_ref().filter(|_| self.policy.is_election());
-        if let Some(error) = unusable.or(conditions.collision.as_ref()).or(no_fencing_token) {
+
+        // Nothing is claimed in a table that does not guarantee mutual exclusion, nor over a side record of another
+        // election. And an election is not won without a fencing token, because every leadership has one.
+        let fencing_error = if self.policy.is_election() { conditions.no_fencing_token.as_ref() } else { None };
+        if let Some(error) = table_error.or(conditions.collision.as_ref()).or(fencing_error) {
             return self.obstructed(Failure::Request(error.clone()), client.now);
         }
-        if self.policy.fencing == FencingTokenSource::FenceRecord {
+
+        if self.policy.has_fence_record() {
             self.stage = Stage::ReadingFence(claimable);
             return CampaignStep::ReadFence;
         }
         self.claim(&claimable, None, client)
     }
 
-    /// The caller of a lock gets the error at the next step. A candidate keeps polling, but rarely.
+    /// Reports that only an operator can make a claim possible. The caller of a lock gets `failure` at the next step.
+    /// The candidate of an election keeps polling, but rarely.
     fn obstructed(&mut self, failure: Failure<E>, now: Moment) -> CampaignStep<E> {
         self.stage = Stage::Preparing;
         self.candidate.blocked(now);
@@ -576,135 +715,142 @@ impl<E: RequestError> Campaign<E> {
         CampaignStep::Obstructed(failure)
     }
 
-    /// The fence record has this token, or none.
+    /// Reports the fencing token that the fence record has, if it has one.
     pub(crate) fn fence_read_succeeded(&mut self, seen: Option<u64>) {
         let Stage::ReadingFence(claimable) = &self.stage else {
             invariant!(false, "the fence record is read only for a claim that waits for it");
             return;
         };
-        self.stage = Stage::Prepared { claimable: claimable.clone().above(seen.unwrap_or(0)), seen };
+
+        let claimable = claimable.clone().above(seen.unwrap_or(0));
+        self.stage = Stage::Prepared { claimable, seen };
     }
 
-    /// The check of the table or the read of the fence record has failed.
+    /// Reports that the check of the table, or the read of the fence record, has failed.
     pub(crate) fn preparation_failed(&mut self, error: E, client: &mut Client<'_, E>) {
-        // An outage of the table check says nothing about writes.
+        // An error of the table check says nothing about writes, so it gets the shortest backoff whatever its class.
         let class = if matches!(self.stage, Stage::ReadingFence(_)) { error.class() } else { ClaimFailure::NoResponse };
+
         self.stage = Stage::Preparing;
         self.claim_failure = Some(Failure::Request(error.clone()));
-        self.failed(Failure::Request(error), client);
+        self.back_off(Failure::Request(error), client);
         self.candidate.claim_failed(class, client.now, client.random.backoff());
     }
 
+    /// Begins the claim. `seen` is the fencing token in the fence record.
     fn claim(&mut self, claimable: &Claimable, seen: Option<u64>, client: &mut Client<'_, E>) -> CampaignStep<E> {
-        // R6: no token above the largest one is written. It could not be read again, and no later term could follow it.
+        // R6: a fencing token above the maximum is never written. No client could read it, so no term could follow.
         if claimable.fencing_token() > MAX_FENCING_TOKEN && self.policy.fencing != FencingTokenSource::Disabled {
             self.has_read = true;
-            return self
-                .obstructed(Failure::Exhausted { in_fence_record: seen >= Some(MAX_FENCING_TOKEN) }, client.now);
+            let in_fence_record = seen.is_some_and(|seen| seen >= MAX_FENCING_TOKEN);
+            return self.obstructed(Failure::Exhausted { in_fence_record }, client.now);
         }
-        let expected = claimable.expected().cloned();
-        let holder = Holder::claim(claimable, self.policy.timing, client.now)
-            .after_pauses(client.key.observation.ended_pauses());
+
+        let ended_pauses = client.key.observation.ended_pauses();
+        let holder = Holder::claim(claimable, self.policy.timing, client.now).after_pauses(ended_pauses);
         let holder = match self.policy.goal {
             Goal::Election { polled_every, .. } => holder.polled_every(polled_every, client.now).accepting_step_down(),
-            // R15: nobody can ask a lock to step down, since its user may be in the middle of something.
+            // R15: the holder of a lock ignores requests to step down, because its work may be half done.
             Goal::Lock(_) => holder,
         };
-        self.stage = Stage::Claiming { began: client.now, seen, is_troubled: false };
-        self.claimed.clone_from(&expected);
-        client.key.releases.claim_is(expected.as_ref(), Offer::Claimed);
+
+        let expected = claimable.expected().cloned();
+        self.stage = Stage::Claiming { began: client.now, seen, has_failed_write: false };
+        self.claimed_version.clone_from(&expected);
+        client.key.releases.update_offer(expected.as_ref(), Offer::Claimed);
         CampaignStep::Claim { expected, holder: Box::new(holder) }
     }
 }
 
 /// Claiming, and taking a claim back.
 impl<E: RequestError> Campaign<E> {
-    /// `observed`: what the latest refusal or read of this holder has changed in the client's knowledge.
+    /// Returns what the driver must do next with the claim of `holder`. `observed` is what the holder's latest refusal
+    /// or read has changed in the key's observation.
     pub(crate) fn step_claim(
         &mut self,
         holder: &mut Holder,
         observed: ObserveOutcome,
         client: &mut Client<'_, E>,
     ) -> ClaimStep<E> {
-        match holder.phase() {
-            // The release of a claim that is taken back replaces the version too.
-            Phase::Holding | Phase::Ended(ReleaseOutcome::Released) => {
-                client.key.releases.claim_is(self.claimed.as_ref(), Offer::Taken);
-            }
-            Phase::Refused | Phase::Ended(ReleaseOutcome::Expired) => {
-                client.key.releases.claim_is(self.claimed.as_ref(), Offer::Declined);
-            }
-            _ => {}
-        }
-        let step = self.next_of_claim(holder, observed, client);
-        self.note_releasing(holder.phase() == Phase::Releasing, client);
+        self.report_claim_to_offer(holder, client);
+        let step = self.decide_claim(holder, observed, client);
+        self.set_releasing(holder.phase() == Phase::Releasing, client);
+
         if matches!(step, ClaimStep::HandOut) {
             let is_sealed = matches!(self.stage, Stage::Sealed { .. });
             invariant!(holder.phase() == Phase::Holding, "I1: only a lease that is held is handed out");
-            invariant!(
-                is_sealed || self.policy.fencing != FencingTokenSource::FenceRecord,
-                "R6: a token is sealed before its use"
-            );
+            invariant!(is_sealed || !self.policy.has_fence_record(), "R6: a token is sealed before its use");
         }
-        self.check(client);
+        self.check_invariants(client);
         step
     }
 
-    /// Only the tries of locks wait for releases.
-    fn note_releasing(&mut self, is_releasing: bool, client: &mut Client<'_, E>) {
+    /// If this client is passing the lock on to this campaign, tells the previous holder whether its version has been
+    /// replaced, or whether it must send a release after all.
+    fn report_claim_to_offer(&self, holder: &Holder, client: &mut Client<'_, E>) {
+        let offer = match holder.phase() {
+            // The release of a claim that is taken back replaces the version too.
+            Phase::Holding | Phase::Ended(ReleaseOutcome::Released) => Offer::Taken,
+            Phase::Refused | Phase::Ended(ReleaseOutcome::Expired) => Offer::Declined,
+            _ => return,
+        };
+        client.key.releases.update_offer(self.claimed_version.as_ref(), offer);
+    }
+
+    /// Keeps the client's count of releases in progress up to date. Elections are not counted, because only the callers
+    /// of locks wait for releases.
+    fn set_releasing(&mut self, is_releasing: bool, client: &mut Client<'_, E>) {
         let is_releasing = is_releasing && !self.policy.is_election();
         if is_releasing == self.is_releasing {
             return;
         }
+
         self.is_releasing = is_releasing;
         if is_releasing {
             client.key.releases.begin();
         } else {
             client.key.releases.end();
         }
+
         if let Some(waiter) = &mut self.waiter {
             waiter.ignore_releases(client);
         }
     }
 
-    fn next_of_claim(
+    fn decide_claim(
         &mut self,
         holder: &mut Holder,
         observed: ObserveOutcome,
         client: &mut Client<'_, E>,
     ) -> ClaimStep<E> {
-        let is_over = matches!(holder.phase(), Phase::Refused | Phase::Ended(_));
+        let has_holder_ended = matches!(holder.phase(), Phase::Refused | Phase::Ended(_));
+
         match self.stage {
             Stage::Claiming { began, seen, .. } => match holder.phase() {
-                Phase::Claiming => self.go_on(holder, client, |this, client| this.cut_short(began, client)),
-                Phase::Holding if self.policy.fencing == FencingTokenSource::FenceRecord => {
+                Phase::Claiming => self.continue_claim(holder, began, client),
+                Phase::Holding if self.policy.has_fence_record() => {
                     self.wait_deadline.limit_try(client.now.after(self.policy.timing.late));
                     self.stage = Stage::Sealing { began };
                     ClaimStep::Seal { seen }
                 }
                 Phase::Holding => self.hand_out(began, client),
                 Phase::Refused | Phase::Draining | Phase::Lost(_) | Phase::Releasing | Phase::Ended(_) => {
-                    self.lost_race(holder, observed, began, client)
+                    self.on_claim_not_won(holder, observed, began, client)
                 }
             },
-            Stage::Sealing { began } => self.go_on(holder, client, |this, client| this.cut_short(began, client)),
-            Stage::Sealed { began } => {
-                holder.expire(client.now);
-                if holder.phase() == Phase::Holding {
-                    return self.hand_out(began, client);
-                }
-                self.note_failure(Failure::TooSlow, client);
-                self.take_back(TakeBackReason::CutShort, holder, client.now)
-            }
+            Stage::Sealing { began } => self.continue_claim(holder, began, client),
+            Stage::Sealed { began } => self.hand_out_sealed(holder, began, client),
+
             Stage::GivenUp(reason) => self.take_back(reason, holder, client.now),
             Stage::Withdrawn => {
                 holder.take_back(client.now);
                 self.stage = Stage::Leaving;
                 ClaimStep::TakeBack(TakeBackReason::CutShort)
             }
-            Stage::TakingBack(reason) => self.await_release(reason, is_over, client),
-            Stage::Leaving if is_over => ClaimStep::Over,
+            Stage::TakingBack(reason) => self.await_release(reason, has_holder_ended, client),
+            Stage::Leaving if has_holder_ended => ClaimStep::Over,
             Stage::Leaving => ClaimStep::Finish,
+
             Stage::Following | Stage::HeldBack | Stage::Preparing | Stage::ReadingFence(_) | Stage::Prepared { .. } => {
                 invariant!(false, "the driver has a holder only while the campaign has a claim");
                 ClaimStep::TryAgain
@@ -712,75 +858,89 @@ impl<E: RequestError> Campaign<E> {
         }
     }
 
-    /// The claim or its seal goes on, unless there is no time left for it.
-    fn go_on(
-        &mut self,
-        holder: &mut Holder,
-        client: &mut Client<'_, E>,
-        out_of_time: impl FnOnce(&mut Self, &Client<'_, E>) -> Failure<E>,
-    ) -> ClaimStep<E> {
-        let failure = match (client.is_closing, self.wait_deadline.is_over(client.now)) {
-            (true, _) => Failure::ShutDown,
-            (false, true) => out_of_time(self, client),
-            (false, false) => return ClaimStep::Drive,
+    /// Lets the claim or its seal continue, unless the client is shutting down or the caller's time is over.
+    fn continue_claim(&mut self, holder: &mut Holder, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
+        let failure = if client.is_closing {
+            Failure::ShutDown
+        } else if self.wait_deadline.is_over(client.now) {
+            self.take_claim_timeout_cause(began, client)
+        } else {
+            return ClaimStep::Drive;
         };
-        self.note_failure(failure, client);
+
+        self.note_claim_failure(failure, client);
         self.take_back(TakeBackReason::CutShort, holder, client.now)
     }
 
-    /// The caller's time is over during a claim. The store is not to blame if the time went into waiting for the lock, or
-    /// into lost races.
-    fn cut_short(&mut self, began: Moment, client: &Client<'_, E>) -> Failure<E> {
-        let is_overdue = client.now.since(began) >= self.policy.attempt_timeout;
-        match self.claim_failure.take() {
-            Some(failure) => failure,
-            None if !is_overdue => self.failure_ahead(client).unwrap_or_else(|| self.not_free(client)),
-            None => Failure::TooSlow,
+    /// Why the caller's time ran out during the claim that `began` at that moment.
+    fn take_claim_timeout_cause(&mut self, began: Moment, client: &Client<'_, E>) -> Failure<E> {
+        if let Some(failure) = self.claim_failure.take() {
+            return failure;
         }
+        if client.now.since(began) >= self.policy.attempt_timeout {
+            return Failure::TooSlow;
+        }
+
+        // The claim has only just begun, so the caller's time went into waiting for the lock, or into lost races.
+        self.failure_ahead(client).unwrap_or_else(|| self.held_or_too_slow(client))
     }
 
-    /// A request of the holder has failed, or is late. `holder` knows that already.
+    /// Reports that a request of `holder` has failed or is late. The driver must have told the holder first.
     pub(crate) fn claim_failed(&mut self, error: E, holder: &Holder, client: &mut Client<'_, E>) {
-        let Stage::Claiming { is_troubled, .. } = &mut self.stage else { return };
+        let Stage::Claiming { has_failed_write, .. } = &mut self.stage else { return };
         if !self.policy.is_election() {
-            *is_troubled = true;
+            *has_failed_write = true;
             client.key.has_failed_claim = true;
         }
-        self.note_response(false, client);
+        self.note_request_ended(false, client);
         self.candidate.claim_failed(error.class(), client.now, client.random.backoff());
-        let tries = if self.wait_deadline.is_try() { 1 } else { CLAIM_TRIES };
-        // A claim that the store has rejected is not repeated by its holder: the next one follows after the backoff.
-        let is_spent = error.is_rejection() || holder.misses() >= tries;
+
+        // The holder does not repeat a claim that the store has rejected. A new claim follows after the backoff.
+        let max_tries = if self.wait_deadline.is_try() { 1 } else { CLAIM_TRIES };
+        let is_out_of_tries = error.is_rejection() || holder.misses() >= max_tries;
+
         let failure = Failure::Request(error);
         if let Some(waiter) = &self.waiter {
             waiter.report_failure(&failure, client);
         }
-        if is_spent || !failure.is_transient() {
-            self.note_failure(failure, client);
+        if is_out_of_tries || !failure.is_transient() {
+            self.note_claim_failure(failure, client);
             self.stage = Stage::GivenUp(TakeBackReason::Failed);
         }
     }
 
-    /// The holder has its sealed token, or will get none.
+    /// Reports that the holder's fencing token is sealed, or that sealing it has failed for good.
     pub(crate) fn sealed(&mut self, result: Result<(), E>, client: &mut Client<'_, E>) {
         let Stage::Sealing { began } = self.stage else {
             invariant!(false, "a seal ends only while the campaign waits for it");
             return;
         };
-        self.stage = match result {
-            Ok(()) => Stage::Sealed { began },
+
+        match result {
+            Ok(()) => self.stage = Stage::Sealed { began },
             Err(error) => {
-                self.failed(Failure::Request(error.clone()), client);
-                self.note_failure(Failure::Request(error), client);
-                Stage::GivenUp(TakeBackReason::NotSealed)
+                self.back_off(Failure::Request(error.clone()), client);
+                self.note_claim_failure(Failure::Request(error), client);
+                self.stage = Stage::GivenUp(TakeBackReason::NotSealed);
             }
-        };
+        }
     }
 
-    /// The caller has gone during a claim, which is taken back.
+    /// Reports that the caller has gone during a claim, so that the claim must be taken back.
     pub(crate) fn withdraw(&mut self) {
         let is_taken_back = matches!(self.stage, Stage::TakingBack(_) | Stage::Leaving);
         self.stage = if is_taken_back { Stage::Leaving } else { Stage::Withdrawn };
+    }
+
+    /// Hands the lease out, unless it has ended while its fencing token was being sealed.
+    fn hand_out_sealed(&mut self, holder: &mut Holder, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
+        holder.expire(client.now);
+        if holder.phase() == Phase::Holding {
+            return self.hand_out(began, client);
+        }
+
+        self.note_claim_failure(Failure::TooSlow, client);
+        self.take_back(TakeBackReason::CutShort, holder, client.now)
     }
 
     fn hand_out(&mut self, began: Moment, client: &mut Client<'_, E>) -> ClaimStep<E> {
@@ -791,71 +951,78 @@ impl<E: RequestError> Campaign<E> {
             let KnownKey { observation, contention, .. } = client.key;
             contention.won(observation, began, client.now, self.policy.poll_interval, client.random.contention());
         }
+
         self.note_served();
         ClaimStep::HandOut
     }
 
-    /// The claim was refused, or was answered too late to be handed out.
-    fn lost_race(
+    /// Handles a claim that was refused, or that was applied but whose validity was over when the response came.
+    fn on_claim_not_won(
         &mut self,
         holder: &mut Holder,
         observed: ObserveOutcome,
         began: Moment,
         client: &mut Client<'_, E>,
     ) -> ClaimStep<E> {
-        // Otherwise the claim was applied, but its validity was over when the response came.
         let is_refused = holder.phase() == Phase::Refused;
-        // It was sent without a read, on the guess that a new key has no record. `note_response` forgets that.
+        // The claim of a new key is sent without a read, on the guess that there is no record. `note_request_ended`
+        // clears `is_new_key`, so it is read first.
         let was_guess = self.is_new_key;
         self.stage = Stage::Following;
-        self.note_response(false, client);
+        self.note_request_ended(false, client);
+
         if is_refused {
             client.key.has_failed_claim = false;
-            let seen = self.seen(client);
-            client.key.fresh_reads.on_result(began, seen);
+            let lock = self.observed_lock(client);
+            client.key.fresh_reads.on_result(began, lock);
         }
         if is_refused && was_guess {
-            // A wrong guess is no lost race: the campaign begins as for any record that the client has seen.
+            // A wrong guess is no lost race, so the campaign starts again as for any record that the client has seen.
             self.has_read = false;
             return ClaimStep::Refused;
         }
-        // The store has answered, so earlier failures no longer explain why the caller waits.
+
+        // The store has responded, so earlier failures no longer explain why the caller waits.
         self.last_failure = None;
         self.claim_failure = None;
 
-        // The candidate claims again at once only if the refusal has shown a new version. For a lock, a request of another
-        // caller may have shown that version first, and it is news for this campaign all the same.
+        // The candidate claims again at once only if the refusal has shown a new version. For a lock, another caller's
+        // request may have shown that version to the client first, but the version is still new to this campaign.
         let is_lock = !self.policy.is_election();
-        let has_new_version = client.key.observation.version() != self.claimed.as_ref();
-        let learnt = if !is_refused {
+        let has_new_version = client.key.observation.version() != self.claimed_version.as_ref();
+        let outcome = if !is_refused {
             ObserveOutcome::Same
         } else if is_lock && has_new_version {
             ObserveOutcome::Changed
         } else {
             observed
         };
-        self.candidate.refused(learnt, client.now);
-        // In this order: the lost race lengthens the pause between the early reads that `note_demand` plans.
+        self.candidate.refused(outcome, client.now);
+
+        // The lost race is counted first, because it lengthens the pause before the read that `note_record_seen` plans.
         if is_lock {
             client.key.contention.lost(&client.key.observation, holder.fencing_token(), began, client.now);
         }
-        self.note_demand(client);
+        self.note_record_seen(client);
         if is_refused {
             return ClaimStep::Refused;
         }
-        // The record now names this client, and would keep all others out for a lease.
-        self.note_failure(Failure::TooSlow, client);
+
+        // The record now shows this client as its holder. Without a release it would keep all others out for a lease.
+        self.note_claim_failure(Failure::TooSlow, client);
         self.take_back(TakeBackReason::Outdated, holder, client.now)
     }
 
-    fn note_failure(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
-        // The claim was denied. Without a probe, only the next vacancy would show that the permission is back.
-        // That claim has just done what a probe does, so the probe waits for its usual interval (R13).
-        if !client.key.may_claim && self.probe_again(client) {
-            self.probe_at = client.now.after(self.policy.poll_interval.saturating_mul(SLOWDOWN));
+    /// Notes why the claim is given up.
+    fn note_claim_failure(&mut self, failure: Failure<E>, client: &mut Client<'_, E>) {
+        // While the permission to claim is in doubt, probes continue, because otherwise only the next free record would
+        // show that the permission is back. The failed claim counts as the latest probe (R13).
+        if !client.key.may_claim && self.policy.may_lead() {
+            self.postpone_probe(client.now);
         }
+
         // An election never gives a failure to its caller.
-        self.claim_failure = (!self.policy.is_election()).then(|| failure.clone());
+        self.claim_failure = if self.policy.is_election() { None } else { Some(failure.clone()) };
         self.last_failure = Some(failure);
         self.report_progress(client);
     }
@@ -866,28 +1033,40 @@ impl<E: RequestError> Campaign<E> {
         ClaimStep::TakeBack(reason)
     }
 
-    /// A claim is being taken back. Decides whether another one follows, and how long the caller waits for that.
+    /// While a claim is being taken back, decides whether another claim follows, and how long the caller waits for
+    /// that.
     ///
-    /// In an outage a release takes as long as a lease. So the caller of a lock gets its answer as soon as no time is left
-    /// for another claim. For example, a caller with a limit of 3 s whose claim got no response is told so after 3 s,
-    /// and the release goes on without it.
+    /// In an outage a release takes as long as a lease. So the caller of a lock gets its reply as soon as no time is
+    /// left for another claim. For example, a caller with a limit of 3 s whose claim got no response is told so after 3
+    /// s, and the release continues in the background.
     fn await_release(&mut self, reason: TakeBackReason, is_released: bool, client: &Client<'_, E>) -> ClaimStep<E> {
         if self.policy.is_election() {
-            // R7: a candidate always claims again, and only when nothing of the last claim is left.
+            // R7: a candidate always claims again, but only when nothing of the last claim is left.
             return if is_released { self.try_again(reason, client) } else { ClaimStep::Finish };
         }
-        // Before `tries_again`, which forgets the failure.
+
+        // This is read before `restart_throttled_try` clears the failure.
         let needs_operator = self.last_failure.as_ref().is_some_and(|failure| !failure.is_transient());
-        // A try has one claim. It gets another only if the first was throttled, and is known to have left nothing behind.
-        let is_try_over = self.wait_deadline.is_try() && !(is_released && self.tries_again(client));
-        let may_claim_again = !is_try_over && !needs_operator;
-        if may_claim_again && is_released {
-            return self.try_again(reason, client);
+
+        // A try has one claim. It gets another only if the first was throttled, and is known to have left nothing
+        // behind.
+        let has_claims_left = if !self.wait_deadline.is_try() {
+            true
+        } else if is_released {
+            self.restart_throttled_try(client)
+        } else {
+            false
+        };
+
+        if has_claims_left && !needs_operator {
+            if is_released {
+                return self.try_again(reason, client);
+            }
+            if !client.is_closing && !self.wait_deadline.is_over(client.now) {
+                return ClaimStep::Drive;
+            }
         }
-        let caller_has_time = !client.is_closing && !self.wait_deadline.is_over(client.now);
-        if may_claim_again && caller_has_time {
-            return ClaimStep::Drive;
-        }
+
         self.stage = Stage::Leaving;
         let failure = self.last_failure.take().unwrap_or(Failure::TooSlow);
         ClaimStep::Fail(if client.is_closing { Failure::ShutDown } else { failure })
@@ -895,9 +1074,10 @@ impl<E: RequestError> Campaign<E> {
 
     fn try_again(&mut self, reason: TakeBackReason, client: &Client<'_, E>) -> ClaimStep<E> {
         if reason == TakeBackReason::NotSealed {
-            // The lock is free only now, so the backoff that lets others claim it begins now.
+            // The lock is free only now, so the backoff that lets other clients claim it begins now.
             self.candidate.claim_failed(ClaimFailure::NotSealed, client.now, client.random.backoff());
         }
+
         self.stage = Stage::Following;
         ClaimStep::TryAgain
     }

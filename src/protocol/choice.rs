@@ -1,11 +1,12 @@
 //! One caller that wants any one of several locks.
 //!
-//! It has a [`Campaign`] for each of them, so all holders are watched at once, and every wait is the usual one. The
-//! campaigns only claim one at a time (I13). Otherwise the caller would win several locks and release all but one, and
-//! each of those writes would keep another caller from a lock.
+//! The caller has a [`Campaign`] for each lock, so all holders are watched at once, each in the usual way. But the
+//! campaigns claim only one at a time (I13). Otherwise the caller would win several locks and release all but one, and
+//! each of those claims would keep another caller from a lock.
 //!
-//! A claim that has failed, or is late, does not hold the others back, because its key may be the only one that is sick.
-//! It goes on all the same, because the whole store may be slow. If two claims succeed, the later one is taken back.
+//! A claim that has failed, or is late, does not hold the other campaigns back, because the fault may affect only its
+//! key. That claim still continues, because the whole store may be slow. If two claims succeed, the later one is taken
+//! back.
 
 use super::campaign::{Campaign, CampaignStep, ClaimStep, Conditions};
 use super::client::Client;
@@ -13,38 +14,43 @@ use super::failure::RequestError;
 use super::follower::ObserveOutcome;
 use super::holder::Holder;
 
-/// The most locks among which one caller can choose. It reads all of them at its start.
+/// The most locks among which one caller can choose. The caller reads all of them at its start.
 pub(crate) const MAX_CHOICES: u8 = 64;
 
-/// When so many of its campaigns have ended with a failed claim, the cause is the store and not one key. A try for many
-/// keys would otherwise take an operation timeout for each.
-const MOST_FAILURES: u8 = 2;
+/// The caller gives up when this many of its campaigns have ended with a failed claim, because the cause is then the
+/// store and not one key. A try for many keys would otherwise take an operation timeout for each key.
+const MAX_FAILURES: u8 = 2;
 
 /// What the campaigns of one caller share. After a change, the driver lets all of them step again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Choice {
-    /// The claims that are in progress and have had no trouble.
-    promising: u8,
+    /// How many claims are in progress without a failed or late write.
+    promising_claims: u8,
+    /// How many campaigns have ended with a failed claim.
     failures: u8,
     has_won: bool,
 }
 
 impl Choice {
-    /// In place of [`Campaign::step`].
+    /// Call this instead of [`Campaign::step`].
     pub(crate) fn step<E: RequestError>(
         &mut self,
         campaign: &mut Campaign<E>,
         client: &mut Client<'_, E>,
         conditions: Conditions<E>,
     ) -> CampaignStep<E> {
-        if self.has_won || self.failures >= MOST_FAILURES {
+        if self.has_won || self.failures >= MAX_FAILURES {
             return CampaignStep::Held;
         }
-        let is_held_back = self.promising > 0;
-        self.counting(campaign, |campaign| campaign.step(client, Conditions { is_held_back, ..conditions }))
+
+        let is_held_back = self.promising_claims > 0;
+        let step = campaign.step(client, Conditions { is_held_back, ..conditions });
+        self.recount_claim(campaign);
+        step
     }
 
-    /// In place of [`Campaign::step_claim`], and of the [`Campaign::claim_failed`] before it if there is an `error`.
+    /// Call this instead of [`Campaign::step_claim`]. If there is an `error`, this calls [`Campaign::claim_failed`]
+    /// first.
     pub(crate) fn step_claim<E: RequestError>(
         &mut self,
         campaign: &mut Campaign<E>,
@@ -56,43 +62,48 @@ impl Choice {
         if self.has_won {
             campaign.withdraw();
         }
-        let step = self.counting(campaign, |campaign| {
-            if let Some(error) = error {
-                campaign.claim_failed(error, holder, client);
-            }
-            campaign.step_claim(holder, observed, client)
-        });
+        if let Some(error) = error {
+            campaign.claim_failed(error, holder, client);
+        }
+
+        let step = campaign.step_claim(holder, observed, client);
+        self.recount_claim(campaign);
+
         match &step {
             ClaimStep::HandOut => self.has_won = true,
             ClaimStep::Fail(failure) if failure.is_transient() => self.failures = self.failures.saturating_add(1),
-            // The caller hears at once of what needs an operator.
-            ClaimStep::Fail(_) => self.failures = MOST_FAILURES,
+            // A failure that needs an operator ends all campaigns, so that the caller gets it at once.
+            ClaimStep::Fail(_) => self.failures = MAX_FAILURES,
             _ => {}
         }
         step
     }
 
-    /// Call it before [`Campaign::leave`].
+    /// Call this before [`Campaign::leave`].
     pub(crate) fn leave<E: RequestError>(&mut self, campaign: &mut Campaign<E>) {
-        if std::mem::take(&mut campaign.is_counted_by_choice) {
-            self.promising = self.promising.saturating_sub(1);
+        if campaign.is_counted_by_choice {
+            campaign.is_counted_by_choice = false;
+            self.promising_claims = self.promising_claims.saturating_sub(1);
         }
-        // A caller that has got another lock has not given up, so it is no sign of an overloaded queue.
+
+        // A caller that has got another lock has not given up, so its leaving is no sign of an overloaded queue.
         if self.has_won {
             campaign.note_served();
         }
     }
 
-    /// Gives the campaign an input, and counts its claim for as long as it is promising.
-    fn counting<E: RequestError, T>(
-        &mut self,
-        campaign: &mut Campaign<E>,
-        input: impl FnOnce(&mut Campaign<E>) -> T,
-    ) -> T {
-        let output = input(campaign);
+    /// Updates the count of promising claims after a step of `campaign`.
+    fn recount_claim<E: RequestError>(&mut self, campaign: &mut Campaign<E>) {
         let is_promising = campaign.has_promising_claim();
-        let was_counted = std::mem::replace(&mut campaign.is_counted_by_choice, is_promising);
-        self.promising = (self.promising + u8::from(is_promising)).saturating_sub(was_counted.into());
-        output
+        if is_promising == campaign.is_counted_by_choice {
+            return;
+        }
+
+        campaign.is_counted_by_choice = is_promising;
+        if is_promising {
+            self.promising_claims += 1;
+        } else {
+            self.promising_claims = self.promising_claims.saturating_sub(1);
+        }
     }
 }

@@ -11,13 +11,13 @@ use super::types::Moment;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct KnownKey<E> {
     pub(crate) observation: Observation,
-    /// The store has accepted a claim of this client, or has shown that it would.
+    /// Whether the client is known to have the permission to claim, because a claim or a probe has succeeded.
     pub(crate) may_claim: bool,
     pub(super) contention: Contention,
     pub(super) queue: Queue<Failure<E>>,
     pub(super) releases: Releases,
     pub(super) fresh_reads: FreshReads,
-    /// The latest claim of this client has failed or was late. The key's partition may be sick.
+    /// Whether this client's latest claim has failed or was late, so that the key's partition may be unavailable.
     pub(super) has_failed_claim: bool,
 }
 
@@ -36,14 +36,15 @@ impl<E> Default for KnownKey<E> {
 }
 
 impl<E> KnownKey<E> {
-    /// The client has acquired the lock, or holds it no longer.
+    /// Wakes the queue, because this client has acquired the lock or holds it no longer.
     pub(crate) fn holder_changed(&mut self, all_keys: &mut AllKeys) {
         self.queue.wake(&mut all_keys.tickets);
     }
 
-    /// Whether a [`LockRelease`](super::LockRelease) of this key, or a try that waits for one, must step again. The driver asks after each input.
+    /// Whether a release of this key has ended, or its offer has advanced, since the last call. If so, the driver wakes
+    /// the key's [`LockRelease`](super::LockRelease) and the tries that wait for it. The driver asks after each input.
     pub(crate) fn take_release_change(&mut self) -> bool {
-        self.releases.take_release_change()
+        self.releases.take_change()
     }
 }
 
@@ -55,20 +56,21 @@ pub(crate) struct AllKeys {
     pub(super) early_reads: EarlyReadLimiter,
 }
 
-/// The client of a campaign, at the moment of one input.
+/// The state of a campaign's client, which the driver lends to the campaign for one input.
 pub(crate) struct Client<'a, E> {
     pub(crate) now: Moment,
     pub(crate) key: &'a mut KnownKey<E>,
     pub(crate) all_keys: &'a mut AllKeys,
-    /// When this client's latest acquisition of the key began whose release is not over.
+    /// Since when this client has held the key. `None` if it does not hold the key, and is not releasing it either.
     pub(crate) held_since: Option<Moment>,
-    /// The client is being shut down.
+    /// Whether the client is being shut down.
     pub(crate) is_closing: bool,
     pub(crate) random: &'a dyn Jitter,
 }
 
 impl<E> Client<'_, E> {
-    /// A call with a limit has begun at this moment. The head of the queue then sends a [fresh read](FreshReads).
+    /// Reports that a call with a deadline `began`, and needs to know whether the lock is held. Unless this client
+    /// holds the lock itself, the head of the queue then sends a [fresh read](FreshReads).
     pub(crate) fn request_fresh_read(&mut self, began: Moment) {
         self.key.fresh_reads.request(began);
         if self.holds_lock() {
@@ -78,12 +80,12 @@ impl<E> Client<'_, E> {
         }
     }
 
-    /// Whether the lock is known to have been held during such a call.
+    /// Whether the lock is known to have been held during the call that `began` at that moment.
     pub(crate) fn was_held_since(&self, began: Moment) -> bool {
         self.key.fresh_reads.was_held_since(began)
     }
 
-    /// A release that is on its way may have been applied.
+    /// Whether this client certainly holds the lock. That is not so during a release, which may have been applied.
     fn holds_lock(&self) -> bool {
         self.held_since.is_some() && self.key.releases.running == 0
     }

@@ -3,13 +3,14 @@
 /// Why a claim failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ClaimFailure {
-    /// The store did not answer, or failed. An outage ends for all requests, so the claim is retried once per poll.
+    /// The store failed, or did not respond. The backoff grows only to one poll interval, so that a leader is elected
+    /// soon after the outage.
     NoResponse,
-    /// The store throttles writes. The holder needs the remaining capacity.
+    /// The store throttles writes. The backoff is long, because the current holder needs the remaining capacity.
     Throttled,
-    /// Only an operator can repair it.
+    /// Only an operator can remove the cause, such as a missing permission.
     NeedsOperator,
-    /// The claim was applied, but its token could not be sealed. Other candidates go first.
+    /// The claim was applied, but its fencing token could not be sealed. Other candidates then go first.
     NotSealed,
 }
 
@@ -17,7 +18,7 @@ pub(crate) enum ClaimFailure {
 pub(crate) trait RequestError: Clone {
     /// What the error means for the next claim.
     fn class(&self) -> ClaimFailure;
-    /// Whether the store has refused the request, so that it was certainly not applied.
+    /// Whether the store has rejected the request, so that it was certainly not applied.
     fn is_rejection(&self) -> bool;
 }
 
@@ -28,11 +29,11 @@ pub(crate) enum Failure<E> {
     Request(E),
     /// The time to wait is over, and another client holds the lock.
     NotFree,
-    /// The time to wait went into requests.
+    /// The time to wait is over because requests were slow, and the lock may be free.
     TooSlow,
     /// There is no record, and the caller wants none to be created.
     NoRecord,
-    /// R6: the token in the record, or in its fence record, is so large that none can follow it.
+    /// R6: the fencing token in the record, or in its fence record, is so large that no other can follow it.
     Exhausted { in_fence_record: bool },
     /// The client was shut down.
     ShutDown,

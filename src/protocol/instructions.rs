@@ -1,15 +1,16 @@
 //! What operators write into a record, beside the lease (R15).
 //!
-//! They write it without a new version, so it moves no deadline of the holder and no wait of a follower. The next claim
-//! removes all but a pause. So what a holder finds under a version of its own was written during its own term.
+//! An instruction is written without a new version, so it moves neither the holder's deadline nor a follower's wait.
+//! The next claim removes all instructions but a pause. So if a holder finds a request to step down beside a version of
+//! its own, that request was written during its own term.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::truncated::Truncated;
 
-/// For how long the others let the successor of a term go first, at most. The record can't make it longer.
-const MAX_YIELD: Duration = Duration::from_secs(2);
+/// The longest time for which other candidates let a nominated successor go first. Nothing in the record can extend it.
+const MAX_HEAD_START: Duration = Duration::from_secs(2);
 
 /// What an operator has written into a record: a request to step down, a nomination or a pause.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
@@ -17,13 +18,14 @@ const MAX_YIELD: Duration = Duration::from_secs(2);
 pub struct Instruction {
     /// Identifies the instruction.
     pub id: String,
-    /// Who has written it.
+    /// Who has written the instruction.
     pub by: String,
-    /// Why, if they said so.
+    /// The reason that the operator has given, if any.
     pub reason: Option<String>,
-    /// When, by the wall clock of their machine.
+    /// When the instruction was written, by the wall clock of the operator's machine.
     pub at: String,
-    /// The candidate that is to lead next. In a nomination, it is any name of it; once it has accepted, its owner name.
+    /// The candidate that is to lead next. A nomination has any of that candidate's names. Once the candidate has
+    /// accepted, the request to step down has its owner name.
     pub candidate: Option<String>,
     /// Whether the leader is to step down at once, instead of announcing its end first.
     pub at_once: bool,
@@ -45,22 +47,22 @@ impl std::fmt::Debug for Instruction {
 /// The instructions in a record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Instructions {
-    /// The holder is to step down.
+    /// A request that the holder step down.
     pub(crate) step_down: Option<Instruction>,
-    /// A candidate is to lead next, if it is ready. It then writes `step_down` itself.
+    /// A request that a certain candidate lead next. If that candidate is ready, it writes `step_down` itself.
     pub(crate) nomination: Option<Instruction>,
-    /// Nobody claims the record.
+    /// While a pause is in the record, no candidate can claim the record.
     pub(crate) pause: Option<Instruction>,
-    /// How many times it was paused.
+    /// How many times the election has been paused.
     pub(crate) pauses: u64,
 }
 
 /// The names under which a candidate can be nominated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct CandidateNames {
-    /// Unique: the owner name in its records.
+    /// The candidate's unique name, which it writes into the record as the owner.
     pub(crate) owner: Arc<str>,
-    /// The one that people know, such as the name of its host. Several candidates may share it.
+    /// The name that people know, such as that of the candidate's host. Several candidates may share it.
     pub(crate) id: Arc<str>,
 }
 
@@ -70,7 +72,7 @@ impl CandidateNames {
     }
 }
 
-/// How long a candidate with this poll period lets a successor go first.
-pub(super) fn yields_for(poll_interval: Duration) -> Duration {
-    poll_interval.saturating_mul(2).min(MAX_YIELD)
+/// How long a candidate with this poll interval lets a nominated successor go first.
+pub(super) fn successor_head_start(poll_interval: Duration) -> Duration {
+    poll_interval.saturating_mul(2).min(MAX_HEAD_START)
 }

@@ -35,13 +35,13 @@ pub(crate) enum Reentry {
 pub(crate) struct CampaignPolicy {
     pub(crate) timing: HolderTiming,
     pub(crate) poll_interval: Duration,
-    /// A request without a response for this long is overdue.
+    /// A request that has had no response for this long is overdue.
     pub(crate) attempt_timeout: Duration,
-    /// The caller's own period between reads. Without one, reads follow the heartbeats of the holder.
+    /// The caller's own interval between reads. Without one, reads follow the heartbeats of the holder.
     pub(crate) refresh: Option<Duration>,
     pub(crate) wait: WaitPolicy,
     pub(crate) fencing: FencingTokenSource,
-    /// The client deletes records on release, so a free lock has none.
+    /// Whether the client deletes records on release, so that a free lock has no record.
     pub(crate) deletes: bool,
     pub(crate) goal: Goal,
 }
@@ -50,12 +50,12 @@ pub(crate) struct CampaignPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Goal {
     Lock(LockGoal),
-    /// An election outlasts every error, and its holder steps down for an operator (R15).
+    /// The campaign of an election continues after every error, and its holder steps down for an operator (R15).
     Election {
-        /// The names under which operators can nominate it. An observer has none.
+        /// The names under which operators can nominate the candidate. An observer has none.
         names: Option<CandidateNames>,
         claim_backoff: ClaimBackoff,
-        /// How often followers are to read the record during its term, at least.
+        /// The poll interval that the candidate will ask of its followers when it leads.
         polled_every: Option<PollRequest>,
         /// `false` for an observer.
         may_lead: bool,
@@ -65,17 +65,18 @@ pub(crate) enum Goal {
 /// The settings of a campaign for a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct LockGoal {
-    /// The lock may change hands often. The slots of shards do not, so a queue and early reads would only cost.
+    /// Whether the lock may change hands often, so that its callers queue and read early. That is `false` for the slots
+    /// of shards, where it would only cost requests.
     pub(crate) takes_turns: bool,
     pub(crate) takeover: Takeover,
     pub(crate) reentry: Reentry,
     pub(crate) creation: Creation,
-    /// For how many locks the caller has a campaign at once.
+    /// The number of locks of which the caller wants any one.
     pub(crate) choices: u8,
 }
 
 impl CampaignPolicy {
-    /// An election treats its record as a slot does.
+    /// The settings for a lock. An election has fixed ones: it creates its record, and neither queues nor re-enters.
     pub(super) fn lock(&self) -> LockGoal {
         match self.goal {
             Goal::Lock(lock) => lock,
@@ -93,7 +94,17 @@ impl CampaignPolicy {
         matches!(self.goal, Goal::Election { .. })
     }
 
-    /// R6: without tokens an absent record was released. With tokens it was lost, and its lease may last.
+    /// Whether this is the campaign of a candidate in an election, and not of an observer or a lock.
+    pub(super) fn may_lead(&self) -> bool {
+        matches!(self.goal, Goal::Election { may_lead: true, .. })
+    }
+
+    pub(super) fn has_fence_record(&self) -> bool {
+        self.fencing == FencingTokenSource::FenceRecord
+    }
+
+    /// R6: without fencing tokens, an absent record counts as released. Records with fencing tokens are never deleted
+    /// on purpose, so the holder of an absent one may still be working.
     pub(super) fn absence(&self) -> Absence {
         match self.fencing {
             FencingTokenSource::Disabled => Absence::Free,
@@ -101,14 +112,17 @@ impl CampaignPolicy {
         }
     }
 
-    pub(super) fn period(&self) -> Duration {
+    pub(super) fn read_interval(&self) -> Duration {
         self.refresh.unwrap_or(self.poll_interval)
     }
 
     pub(super) fn candidate(&self, create_first: bool) -> Candidate {
-        let candidate = Candidate::new(self.period(), self.absence(), create_first);
-        // A caller that sets a period gets exactly that.
-        let candidate = if self.refresh.is_none() { candidate.phase_locked() } else { candidate };
+        let mut candidate = Candidate::new(self.read_interval(), self.absence(), create_first);
+        // Reads follow the holder's heartbeats, unless the caller has set its own interval.
+        if self.refresh.is_none() {
+            candidate = candidate.phase_locked();
+        }
+
         match &self.goal {
             Goal::Election { names, claim_backoff, .. } => {
                 candidate.with_claim_backoff(*claim_backoff).with_names(names.clone())

@@ -9,25 +9,27 @@ use crate::protocol::types::{Consistency, Moment, Version};
 /// What the driver knows besides the record, for [`Campaign::step`](super::Campaign::step).
 #[derive(Debug, Clone)]
 pub(crate) struct Conditions<E> {
-    /// The candidate is paused in this process: it reads, and claims nothing.
+    /// Whether the candidate is paused in this process, so that it reads but claims nothing.
     pub(crate) is_paused: bool,
-    /// The caller's campaign for another lock has a claim in progress (I13): this one reads, and claims nothing.
+    /// Whether the caller has a claim of another lock in progress, so that this campaign reads but claims nothing
+    /// (I13).
     pub(crate) is_held_back: bool,
-    /// The client holds the lock, and the caller could get another handle of it.
+    /// Whether the client holds the lock, and the caller could get another handle of it.
     pub(crate) can_reenter: bool,
-    /// The claim must name the attributes that it removes, and this campaign has not read those of the latest version.
+    /// Whether the campaign must first read the latest version's attributes, because the claim has to list those that
+    /// it removes.
     pub(crate) lacks_attributes: bool,
     pub(crate) table: Table<E>,
-    /// The item under this key is a side record of another election.
+    /// The error to report if the item under this key is a side record of another election.
     pub(crate) collision: Option<E>,
-    /// A claim on the latest version would get no fencing token.
+    /// The error to report if a claim of the latest version would get no fencing token.
     pub(crate) no_fencing_token: Option<E>,
-    /// The wall clock, as the time since 1970. It decides only for how long a caller waits.
+    /// The wall clock, as the time since 1970. It decides only how long a caller waits, never a takeover.
     pub(crate) wall: Duration,
 }
 
 impl<E> Conditions<E> {
-    /// Nothing stands in the way of a claim.
+    /// The conditions under which nothing prevents a claim.
     #[allow(dead_code, reason = "the simulator starts from it")]
     pub(crate) const CLEAR: Self = Self {
         is_paused: false,
@@ -51,20 +53,25 @@ pub(crate) enum Table<E> {
 
 /// What the driver does next while there is no claim.
 ///
-/// Waits and requests are given up at [`Campaign::deadline`](super::Campaign::deadline), and when the client is shut down. The driver then steps
-/// again.
+/// The driver abandons a wait or a request at [`Campaign::deadline`](super::Campaign::deadline), and when the client is
+/// shut down. It then steps again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CampaignStep<E> {
-    /// Step again at this moment, or earlier when the [ticket](super::Campaign::ticket) is woken or a condition changes.
+    /// Step again at this moment, or earlier when the [ticket](super::Campaign::ticket) is woken or the [`Conditions`]
+    /// change.
     Wait(Option<Moment>),
-    /// Read the record, observe it, and call [`Campaign::read_succeeded`](super::Campaign::read_succeeded) or [`Campaign::read_failed`](super::Campaign::read_failed). The read has
-    /// failed if it takes longer than `within`.
+    /// Read the record, pass the result to the key's observation, and call
+    /// [`read_succeeded`](super::Campaign::read_succeeded) or [`read_failed`](super::Campaign::read_failed). The read
+    /// has failed if it takes longer than `within`.
     Read { consistency: Consistency, within: Option<Duration> },
-    /// Check the table. Call [`Campaign::preparation_failed`](super::Campaign::preparation_failed) if the claim must wait for another check.
+    /// Check the table. Call [`preparation_failed`](super::Campaign::preparation_failed) if the claim must wait for
+    /// another check.
     CheckTable { is_try: bool },
-    /// Read the fence record, and call [`Campaign::fence_read_succeeded`](super::Campaign::fence_read_succeeded) or [`Campaign::preparation_failed`](super::Campaign::preparation_failed).
+    /// Read the fence record, and call [`fence_read_succeeded`](super::Campaign::fence_read_succeeded) or
+    /// [`preparation_failed`](super::Campaign::preparation_failed).
     ReadFence,
-    /// Wait until this moment. Meanwhile send a claim that cannot succeed, and call [`Campaign::probe_succeeded`](super::Campaign::probe_succeeded).
+    /// Wait until this moment. Meanwhile test the permission to claim, with a claim whose condition cannot hold. Call
+    /// [`probe_succeeded`](super::Campaign::probe_succeeded) if the store does not deny that claim.
     Probe(Moment),
     /// Report that only an operator can make a claim possible, and step again.
     Obstructed(Failure<E>),
@@ -81,12 +88,14 @@ pub(crate) enum CampaignStep<E> {
 /// What the driver does next with a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClaimStep<E> {
-    /// Drive the holder until it has advanced, or until [`Campaign::deadline`](super::Campaign::deadline), a shutdown or [`Campaign::withdraw`](super::Campaign::withdraw). Give its
-    /// errors to [`Campaign::claim_failed`](super::Campaign::claim_failed).
+    /// Drive the holder until it has advanced. Stop early at the [`deadline`](super::Campaign::deadline), at a
+    /// shutdown, or to [`withdraw`](super::Campaign::withdraw). Pass the holder's errors to
+    /// [`claim_failed`](super::Campaign::claim_failed).
     Drive,
-    /// Drive the holder until it is over. Nothing interrupts that.
+    /// Drive the holder until it has ended, whatever the caller's deadline is, and even during a shutdown.
     Finish,
-    /// Seal the token above `seen`, and call [`Campaign::sealed`](super::Campaign::sealed). It is interrupted as `Drive` is.
+    /// Seal a fencing token above `seen`, and call [`sealed`](super::Campaign::sealed). Stop early for the same reasons
+    /// as in `Drive`.
     Seal { seen: Option<u64> },
     /// The holder has begun to take its claim back. Step again.
     TakeBack(TakeBackReason),
@@ -98,19 +107,19 @@ pub(crate) enum ClaimStep<E> {
     Refused,
     /// The claim was taken back. Drop the holder, and continue with [`Campaign::step`](super::Campaign::step).
     TryAgain,
-    /// The claim was taken back, and nobody waits. The campaign is over.
+    /// The claim was taken back, and the caller waits no longer. The campaign is over.
     Over,
 }
 
 /// Why a claim is taken back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum TakeBackReason {
-    /// Its writes have failed.
+    /// The writes of the claim have failed.
     Failed,
-    /// It was applied, but its token could not be sealed.
+    /// The claim was applied, but its fencing token could not be sealed.
     NotSealed,
-    /// Its answer came when its validity was over, or the clock went back.
+    /// The claim's validity was over when its response came, or the clock went back.
     Outdated,
-    /// There is no time left for it: the caller has gone or is out of time, or the client is shut down.
+    /// There is no time left for the claim: the caller has gone or is out of time, or the client is shut down.
     CutShort,
 }

@@ -1,4 +1,4 @@
-//! What a campaign asks of its [`Waiter`]. A campaign without one stands behind nobody, and yields to nobody.
+//! How a campaign uses its [`Waiter`]. A campaign without a waiter is never queued, and never lets others go first.
 
 use super::{Campaign, Reentry};
 use crate::protocol::client::Client;
@@ -8,48 +8,64 @@ use crate::protocol::types::Moment;
 
 impl<E: RequestError> Campaign<E> {
     pub(super) fn position(&self, client: &mut Client<'_, E>) -> QueuePosition {
-        let wants_news = self.policy.lock().reentry == Reentry::Allowed || self.wait_deadline.watches();
-        self.waiter
-            .as_ref()
-            .map_or(QueuePosition::Head, |waiter| waiter.position(self.policy.period(), wants_news, client))
+        let Some(waiter) = &self.waiter else { return QueuePosition::Head };
+
+        // The head's requests can end the wait of a caller that may re-enter the lock, or that watches for heartbeats.
+        let wants_outcomes = self.policy.lock().reentry == Reentry::Allowed || self.wait_deadline.watches();
+        waiter.position(self.policy.read_interval(), wants_outcomes, client)
     }
 
     pub(super) fn has_waited(&self) -> bool {
         self.waiter.as_ref().is_some_and(Waiter::has_waited)
     }
 
-    /// Returns whether a waiter waits for the first time.
+    /// Notes that the caller has to wait. Returns `true` the first time, and only for a queued caller.
     pub(super) fn begin_wait(&mut self) -> bool {
-        self.waiter.as_mut().is_some_and(Waiter::begin_wait)
+        match &mut self.waiter {
+            Some(waiter) => waiter.begin_wait(),
+            None => false,
+        }
     }
 
+    /// Notes that the caller has got a lock, so that the queue does not take its leaving as a sign of overload.
     pub(in crate::protocol) fn note_served(&mut self) {
-        self.waiter.iter_mut().for_each(Waiter::served);
+        if let Some(waiter) = &mut self.waiter {
+            waiter.served();
+        }
     }
 
-    /// Tells the candidate how the latest turns at the lock bear on its next claim.
+    /// Tells the candidate until when other clients go first, and whether this client has just released the lock.
     pub(super) fn yield_to_others(&mut self, client: &Client<'_, E>) {
-        let end = self.deadline().unwrap_or(Moment::NEVER);
+        let deadline = self.deadline().unwrap_or(Moment::NEVER);
         let Some(waiter) = &mut self.waiter else { return };
-        self.candidate.yield_until(client.key.contention.yields_until(end));
-        if waiter.take_own_release(client) && self.last_failure.is_none() {
+        self.candidate.yield_until(client.key.contention.yields_until(deadline));
+
+        let has_client_released = waiter.take_own_release(client);
+        if has_client_released && self.last_failure.is_none() {
             self.candidate.released_here();
         }
     }
 
-    /// A read or a refused claim has shown the record.
-    pub(super) fn note_demand(&mut self, client: &mut Client<'_, E>) {
+    /// Reports to the queue that a read or a refused claim has shown the record. Unless this client holds the lock,
+    /// also plans the next read by how busy the lock is.
+    pub(super) fn note_record_seen(&mut self, client: &mut Client<'_, E>) {
         self.report_progress(client);
-        let Some(waiter) = self.waiter.as_mut().filter(|_| client.held_since.is_none()) else { return };
-        let wanted = waiter.observed(self.policy.poll_interval, self.policy.lock().choices, client);
-        self.candidate.yield_until(client.key.contention.yields_until(self.deadline().unwrap_or(Moment::NEVER)));
-        // A caller that sets a period gets exactly that.
+        if client.held_since.is_some() {
+            return;
+        }
+        let Some(waiter) = &mut self.waiter else { return };
+
+        let next_read = waiter.observed(self.policy.poll_interval, self.policy.lock().choices, client);
+        let deadline = self.deadline().unwrap_or(Moment::NEVER);
+        self.candidate.yield_until(client.key.contention.yields_until(deadline));
+
+        // A caller that has set its own read interval gets no early reads.
         if self.policy.refresh.is_none() {
-            self.candidate.read_early(&client.key.observation, wanted, &mut client.all_keys.early_reads, client.now);
+            self.candidate.read_early(&client.key.observation, next_read, &mut client.all_keys.early_reads, client.now);
         }
     }
 
-    /// Tells the waiters behind this one how its latest request has ended.
+    /// Tells the waiters behind this campaign how its latest request has ended.
     pub(super) fn report_progress(&self, client: &mut Client<'_, E>) {
         let Some(waiter) = &self.waiter else { return };
         match self.last_failure.as_ref().or(self.claim_failure.as_ref()) {
@@ -58,14 +74,18 @@ impl<E: RequestError> Campaign<E> {
         }
     }
 
-    /// Whether the store has answered so recently that no request since can be overdue.
-    pub(super) fn was_just_answered(&self, client: &Client<'_, E>) -> bool {
-        let is_recent = |at: Moment| client.now.since(at) < self.policy.attempt_timeout;
-        self.waiter.as_ref().and_then(|waiter| waiter.last_response_at(client)).is_some_and(is_recent)
+    /// Whether the queue has had a response so recently that no request sent since can be overdue.
+    pub(super) fn has_recent_response(&self, client: &Client<'_, E>) -> bool {
+        let Some(waiter) = &self.waiter else { return false };
+        waiter.last_response_at(client).is_some_and(|at| client.now.since(at) < self.policy.attempt_timeout)
     }
 
-    /// `None` if the store has lately shown the record to a waiter of this queue, or else why not.
+    /// The failure that keeps the head of the queue from reading the record. `None` if the head has had a response
+    /// recently. A campaign without a queue has no such evidence, so it gets [`Failure::TooSlow`].
     pub(super) fn failure_ahead(&self, client: &Client<'_, E>) -> Option<Failure<E>> {
-        self.waiter.as_ref().map_or(Some(Failure::TooSlow), |waiter| waiter.failure_ahead(self.policy.timing, client))
+        match &self.waiter {
+            Some(waiter) => waiter.failure_ahead(self.policy.timing, client),
+            None => Some(Failure::TooSlow),
+        }
     }
 }
