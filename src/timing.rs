@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use crate::protocol::{HolderTiming, Renewal};
 
-/// The shortest lease. A shorter one in a record is read as this long, which can only delay a takeover.
+/// The shortest lease. A shorter lease in a record is read as this long, which can only delay a takeover.
 pub(crate) const MIN_LEASE: Duration = Duration::from_secs(1);
-/// The longest lease. A record with a longer one is malformed: to read it as shorter would depose a live holder.
+/// The longest lease. A record with a longer one is malformed, because reading it as shorter would depose a live
+/// holder.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
-/// The shortest guard: the time after a deadline in which user code notices it.
+/// The shortest guard time, which is the time that user code gets to notice a deadline.
 const MIN_GUARD: Duration = Duration::from_millis(250);
-/// The guard as a share of the lease, where that is longer than [`MIN_GUARD`].
+/// The guard time as a share of the lease, where that is longer than [`MIN_GUARD`].
 const GUARD_SHARE: f64 = 0.02;
-/// 1 %: a hundred times the drift of an undisciplined quartz, and more than the 0.05 % by which NTP slews.
+/// The default of [`Timing::max_drift`]. 1 % is a hundred times the drift of an unsynchronised quartz clock, and more
+/// than the 0.05 % by which NTP slews a clock.
 const DEFAULT_DRIFT: f64 = 0.01;
 
 /// The lease duration, heartbeat period and timeouts of a client, validated against each other. A shorter lease gives a
@@ -108,7 +110,8 @@ impl Timing {
         Self::profile(3_000, 750, 2_400, 800, 500)
     }
 
-    /// Not checked at run time, since profiles are constants: a test checks their inequalities.
+    /// A timing from milliseconds. Profiles are constants, so a test checks their inequalities instead of this
+    /// function.
     fn profile(lease: u64, heartbeat: u64, validity: u64, operation: u64, poll: u64) -> Self {
         Self {
             lease: Duration::from_millis(lease),
@@ -168,7 +171,7 @@ impl Timing {
     /// flight. The bound holds for a client with up to 384 leases; `docs/guarantees.md` has the bound for more.
     /// [Other faults that a leader survives](Self#what-a-leader-survives) have their own bounds.
     pub fn max_latency(&self) -> Duration {
-        let (validity, heartbeat) = (self.validity, self.heartbeat);
+        let Self { validity, heartbeat, .. } = *self;
         validity.saturating_sub(heartbeat).min(validity.saturating_add(heartbeat) / 2)
     }
 
@@ -214,11 +217,12 @@ impl Timing {
         }
     }
 
-    /// The lease that this validity needs, at the ratio of this timing.
+    /// The lease that gives this `validity`, if lease and validity keep the ratio that they have in this timing.
     pub(crate) fn lease_for(self, validity: Duration) -> Duration {
-        let nanos = validity.min(MAX_LEASE).as_nanos() * self.lease.as_nanos();
-        // The record has whole milliseconds.
-        Duration::from_millis(u64::try_from(nanos.div_ceil(self.validity.as_nanos() * 1_000_000)).unwrap_or(u64::MAX))
+        let product = validity.min(MAX_LEASE).as_nanos() * self.lease.as_nanos();
+        // The lease is rounded up, because the record has whole milliseconds.
+        let millis = product.div_ceil(self.validity.as_nanos() * 1_000_000);
+        Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
     /// Shortens the periods and timeouts so that they fit into this lease.
@@ -243,9 +247,9 @@ fn safe_lease(lease: Duration, drift: f64) -> Duration {
     lease.mul_f64((1.0 - drift) / (1.0 + drift))
 }
 
-/// The longest default of the operation timeout: a lost request is noticed within seconds, however long the lease.
+/// The longest default of the operation timeout, so that a lost request is noticed within seconds with any lease.
 const MAX_OPERATION: Duration = Duration::from_secs(5);
-/// Heartbeats that follow each other faster do not shorten the default: the network needs time to answer.
+/// A heartbeat period below this does not shorten the default operation timeout further, because a response needs time.
 const MIN_OPERATION: Duration = Duration::from_millis(500);
 /// The default validity as a share of the lease. The rest is a margin for clocks that disagree.
 ///
@@ -327,19 +331,18 @@ impl TimingBuilder {
     pub fn build(self) -> Result<Timing, TimingError> {
         let lease = self.lease.unwrap_or(Timing::default().lease);
         let heartbeat = self.heartbeat.unwrap_or(lease / 4);
-        // A lost request is to be noticed before the next heartbeat is due.
-        let longest = heartbeat.clamp(MIN_OPERATION, MAX_OPERATION);
-        let operation_timeout = self.operation_timeout.unwrap_or((lease / 5).min(longest));
-        let timing = Timing {
-            lease,
-            heartbeat,
-            validity: self.validity.unwrap_or(lease.mul_f64(VALIDITY_SHARE)),
-            operation_timeout,
-            attempt_timeout: self.attempt_timeout.unwrap_or(operation_timeout / 2),
-            poll: self.poll.unwrap_or_else(|| (lease / 10).clamp(Duration::from_millis(100), Duration::from_secs(1))),
-            max_drift: self.max_drift.unwrap_or(DEFAULT_DRIFT),
-        };
-        timing.checked()
+        let validity = self.validity.unwrap_or(lease.mul_f64(VALIDITY_SHARE));
+
+        // By default, a lost request is noticed before the next heartbeat is due.
+        let longest_operation = heartbeat.clamp(MIN_OPERATION, MAX_OPERATION);
+        let operation_timeout = self.operation_timeout.unwrap_or((lease / 5).min(longest_operation));
+        let attempt_timeout = self.attempt_timeout.unwrap_or(operation_timeout / 2);
+
+        let default_poll_interval = (lease / 10).clamp(Duration::from_millis(100), Duration::from_secs(1));
+        let poll = self.poll.unwrap_or(default_poll_interval);
+        let max_drift = self.max_drift.unwrap_or(DEFAULT_DRIFT);
+
+        Timing { lease, heartbeat, validity, operation_timeout, attempt_timeout, poll, max_drift }.checked()
     }
 }
 
@@ -368,28 +371,32 @@ impl Timing {
     ///
     /// The first [`TimingError`] that applies, for example for a lease that is too short for the heartbeat.
     pub fn with_lease(self, lease: Duration) -> Result<Self, TimingError> {
-        // In whole nanoseconds, since rounding could push a validity that just fits over a bound. `build` refuses a
-        // lease above the maximum.
-        let within = lease.min(MAX_LEASE).as_nanos();
-        let validity = self.validity.as_nanos() * within / self.lease.as_nanos();
+        // The validity is calculated in whole nanoseconds, because rounding a float could push a validity that just
+        // fits over a bound. The limit only prevents an overflow: `build` refuses a lease above the maximum.
+        let lease_nanos = lease.min(MAX_LEASE).as_nanos();
+        let validity = self.validity.as_nanos() * lease_nanos / self.lease.as_nanos();
         self.to_builder().lease(lease).validity(Duration::from_nanos_u128(validity)).build()
     }
 
     fn checked(self) -> Result<Self, TimingError> {
         let Self { lease, heartbeat, validity, operation_timeout, attempt_timeout, poll, max_drift } = self;
+
+        // Each value must be in its own range.
         if lease < MIN_LEASE || lease > MAX_LEASE || lease.subsec_nanos() % 1_000_000 != 0 {
             return Err(TimingError::Lease { lease, min: MIN_LEASE, max: MAX_LEASE });
         }
         if !(0.0..0.5).contains(&max_drift) {
             return Err(TimingError::Drift { max_drift });
         }
-        for (name, value) in
-            [("heartbeat", heartbeat), ("validity", validity), ("attempt timeout", attempt_timeout), ("poll", poll)]
-        {
+        let durations =
+            [("heartbeat", heartbeat), ("validity", validity), ("attempt timeout", attempt_timeout), ("poll", poll)];
+        for (name, value) in durations {
             if value < Duration::from_millis(1) {
                 return Err(TimingError::Zero { name, value });
             }
         }
+
+        // A healthy holder must have the time to renew its lease, even if requests are lost.
         if heartbeat >= lease {
             return Err(TimingError::HeartbeatTooLong { heartbeat, lease });
         }
@@ -400,11 +407,14 @@ impl Timing {
         if validity < needed {
             return Err(TimingError::ValidityTooShort { validity, needed });
         }
+
+        // Mutual exclusion: the holder must stop before a follower with a faster clock may take over.
         let ends = validity.saturating_add(guard(lease));
         let allowed = safe_lease(lease, max_drift);
         if ends > allowed {
             return Err(TimingError::ValidityTooLong { ends, allowed, lease, max_drift });
         }
+
         if poll > lease {
             return Err(TimingError::PollTooLong { poll, lease });
         }
@@ -505,7 +515,7 @@ mod settings {
 
     use serde::de::{Deserialize, Deserializer, Error as _};
 
-    use super::{Timing, TimingBuilder};
+    use super::Timing;
 
     /// A [`Timing`] in a configuration file: a profile, a profile with some values changed, or values alone.
     #[derive(serde::Deserialize)]
@@ -533,24 +543,25 @@ mod settings {
     impl<'de> Deserialize<'de> for Timing {
         fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
             let settings = TimingSettings::deserialize(from)?;
-            let timing = match settings.profile {
+            let mut builder = match settings.profile {
                 None => Self::builder(),
                 Some(Profile::Economy) => Self::economy().to_builder(),
                 Some(Profile::Default) => Self::default().to_builder(),
                 Some(Profile::Fast) => Self::fast().to_builder(),
                 Some(Profile::Aggressive) => Self::aggressive().to_builder(),
             };
-            let set = |timing: TimingBuilder, value: Option<u64>, set: fn(TimingBuilder, Duration) -> TimingBuilder| {
-                value.map_or(timing, |millis| set(timing, Duration::from_millis(millis)))
-            };
-            let timing = set(timing, settings.lease_ms, TimingBuilder::lease);
-            let timing = set(timing, settings.heartbeat_ms, TimingBuilder::heartbeat);
-            let timing = set(timing, settings.validity_ms, TimingBuilder::validity);
-            let timing = set(timing, settings.operation_timeout_ms, TimingBuilder::operation_timeout);
-            let timing = set(timing, settings.attempt_timeout_ms, TimingBuilder::attempt_timeout);
-            let timing = set(timing, settings.poll_ms, TimingBuilder::poll);
-            let timing = settings.max_drift.map_or(timing, |drift| timing.max_drift(drift));
-            timing.build().map_err(D::Error::custom)
+
+            builder.lease = settings.lease_ms.map(Duration::from_millis).or(builder.lease);
+            builder.heartbeat = settings.heartbeat_ms.map(Duration::from_millis).or(builder.heartbeat);
+            builder.validity = settings.validity_ms.map(Duration::from_millis).or(builder.validity);
+            builder.operation_timeout =
+                settings.operation_timeout_ms.map(Duration::from_millis).or(builder.operation_timeout);
+            builder.attempt_timeout =
+                settings.attempt_timeout_ms.map(Duration::from_millis).or(builder.attempt_timeout);
+            builder.poll = settings.poll_ms.map(Duration::from_millis).or(builder.poll);
+            builder.max_drift = settings.max_drift.or(builder.max_drift);
+
+            builder.build().map_err(D::Error::custom)
         }
     }
 }

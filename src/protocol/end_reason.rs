@@ -9,8 +9,8 @@ pub enum EndReason {
     /// No heartbeat succeeded before the deadline. Or the deadline came so near that `ensure` failed, and the holder
     /// gave up.
     ///
-    /// It is also the reason if your code gives the lease up, or its work returns, only after the deadline. That happens
-    /// when the process was paused.
+    /// It is also the reason if your code gives the lease up, or its work returns, only after the deadline. That
+    /// happens when the process was paused.
     Deadline,
     /// Another client holds the record.
     TakenOver,
@@ -45,7 +45,7 @@ pub enum EndReason {
 }
 
 impl EndReason {
-    /// All of them.
+    /// All variants, so that each has a metric series from the start.
     pub(crate) const ALL: &[Self] = &[
         Self::Deadline,
         Self::TakenOver,
@@ -82,7 +82,7 @@ impl EndReason {
         )
     }
 
-    /// Whether the end can wait until followers have read its announcement, while work goes on.
+    /// Whether the end can wait until followers have read its announcement, while the work continues.
     pub(crate) fn is_planned(self) -> bool {
         matches!(self, Self::HandedOff | Self::Paused | Self::MaxTerm | Self::ShutDown)
     }
@@ -152,7 +152,7 @@ pub enum ReleaseOutcome {
 }
 
 impl ReleaseOutcome {
-    /// All of them.
+    /// All variants, so that each has a metric series from the start.
     pub(crate) const ALL: &[Self] = &[Self::Released, Self::AlreadyGone, Self::Unknown, Self::Expired, Self::StillHeld];
 
     /// The text used in metric labels and trace fields.

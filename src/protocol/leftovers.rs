@@ -1,8 +1,9 @@
 //! Records that come back after their deletion, and when a client looks for them (R7).
 //!
-//! A claim that creates a record is applied whenever there is none. Where releases delete records, a late copy of it
-//! therefore creates a record that nobody holds. And the released record that refuses a cancelled claim would stay for
-//! ever. Both have a version of an acquisition that is over, so deleting them on that version harms no holder.
+//! A claim that creates a record is applied whenever there is no record. Where releases delete records, a late copy of
+//! such a claim therefore creates a record that nobody holds. Likewise, the released record that is created to refuse a
+//! cancelled claim would stay for ever. Both *leftovers* have a version of an acquisition that is over, so a deletion
+//! that is conditional on that version harms no holder.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,20 +12,21 @@ use super::types::{Moment, SentAt, Version, Write, WriteKind};
 
 /// When the record is read, counted from the end of the acquisition. Most late requests are late by a few seconds.
 const READ_AFTER: [Duration; 5] =
-    [Duration::from_secs(1), Duration::from_secs(3), REFUSES_FOR, Duration::from_secs(30), LATEST];
+    [Duration::from_secs(1), Duration::from_secs(3), REFUSES_FOR, Duration::from_secs(30), MAX_REQUEST_DELAY];
 /// For how long a released record is left in place to refuse a cancelled claim.
 const REFUSES_FOR: Duration = Duration::from_secs(10);
-/// No request is expected to take longer.
-const LATEST: Duration = Duration::from_secs(60);
-/// For one key, the oldest are forgotten beyond this.
+/// No request is expected to arrive later than this after its send.
+const MAX_REQUEST_DELAY: Duration = Duration::from_secs(60);
+/// How many versions are remembered for one key. Beyond this, the oldest are forgotten.
 const MAX_VERSIONS: usize = 64;
 
+/// A write that creates the record if there is none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct CreatingWrite {
     version: Version,
     sent: SentAt,
     is_release: bool,
-    /// It was answered before a second attempt was sent, so no copy of it is on its way.
+    /// Whether the write is a claim whose response came before a second attempt was sent, so that no copy is in flight.
     is_settled: bool,
 }
 
@@ -32,38 +34,53 @@ struct CreatingWrite {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct CreatingWrites {
     writes: VecDeque<CreatingWrite>,
-    /// The user wants no record to be left.
+    /// Whether the user wants the record to be deleted on release.
     deletes: bool,
 }
 
 impl CreatingWrites {
-    /// Any write of the acquisition leaves. `deletes`: its release is to delete the record.
+    /// Call this for every write that the acquisition sends. `deletes` says whether the release is to delete the
+    /// record.
     pub(crate) fn sent(&mut self, write: &Write, sent: SentAt, deletes: bool) {
-        self.deletes |= deletes;
+        if deletes {
+            self.deletes = true;
+        }
+
         if write.or_absent {
-            let (version, is_release) = (write.version.clone(), write.kind == WriteKind::Release);
-            push(&mut self.writes, CreatingWrite { version, sent, is_release, is_settled: false });
+            let is_release = write.kind == WriteKind::Release;
+            let write = CreatingWrite { version: write.version.clone(), sent, is_release, is_settled: false };
+            push_bounded(&mut self.writes, write);
         }
     }
 
-    /// The store has applied or refused the write. Further attempts are sent after `attempt_timeout`.
+    /// Reports that the store has applied or refused the write of `version`. `attempt_timeout` is the time after which
+    /// a second attempt is sent.
     pub(crate) fn on_response(&mut self, version: &Version, attempt_timeout: Duration, now: Moment) {
         if let Some(write) = self.writes.iter_mut().find(|write| write.version == *version) {
             write.is_settled = !write.is_release && now.since(write.sent.0) < attempt_timeout;
         }
     }
 
-    /// The version that a copy of the first claim would bring back.
+    /// The version that a late copy of the first claim would bring back. `None` if the record is not deleted.
     pub(crate) fn deleted_version(&self) -> Option<&Version> {
-        self.writes.front().filter(|_| self.deletes).map(|write| &write.version)
+        if !self.deletes {
+            return None;
+        }
+        self.writes.front().map(|write| &write.version)
     }
 
-    /// What may be left of the acquisition, which is over at `now`.
+    /// The versions that may be left in the table by this acquisition, which is over at `now`.
     pub(crate) fn leftovers(self, now: Moment) -> Vec<Leftover> {
-        let is_open = |write: &CreatingWrite| self.deletes && !write.is_settled && now.since(write.sent.0) < LATEST;
-        let leftover =
-            |write: CreatingWrite| Leftover { version: write.version, is_release: write.is_release, since: now };
-        self.writes.into_iter().filter(is_open).map(leftover).collect()
+        if !self.deletes {
+            return Vec::new();
+        }
+
+        let may_be_left = |write: &CreatingWrite| !write.is_settled && now.since(write.sent.0) < MAX_REQUEST_DELAY;
+        self.writes
+            .into_iter()
+            .filter(may_be_left)
+            .map(|write| Leftover { version: write.version, is_release: write.is_release, since: now })
+            .collect()
     }
 }
 
@@ -72,7 +89,21 @@ impl CreatingWrites {
 pub(crate) struct Leftover {
     version: Version,
     is_release: bool,
+    /// When the acquisition that wrote the version was over.
     since: Moment,
+}
+
+impl Leftover {
+    /// Whether one of the times in [`READ_AFTER`] has come since `last_read`.
+    fn is_read_due(&self, last_read: Moment, now: Moment) -> bool {
+        let mut read_times = READ_AFTER.iter().map(|delay| self.since.after(*delay));
+        read_times.any(|at| last_read < at && at <= now)
+    }
+
+    /// Whether the leftover is a released record that must still stay, in order to refuse a cancelled claim.
+    fn is_needed(&self, now: Moment) -> bool {
+        self.is_release && now < self.since.after(REFUSES_FOR)
+    }
 }
 
 /// The search for the leftovers of one key. One read serves all of them.
@@ -83,33 +114,42 @@ pub(crate) struct LeftoverSearch {
 }
 
 impl LeftoverSearch {
-    /// How often [`reads`](Self::reads) is asked. So a key costs no more reads than that, however many callers cancel.
+    /// How often the driver calls [`reads`](Self::reads). So a key costs at most one read in this time, however many
+    /// callers cancel their claims.
     pub(crate) const PERIOD: Duration = READ_AFTER[0];
 
     pub(crate) fn add(&mut self, leftovers: Vec<Leftover>) {
-        leftovers.into_iter().for_each(|leftover| push(&mut self.leftovers, leftover));
+        for leftover in leftovers {
+            push_bounded(&mut self.leftovers, leftover);
+        }
     }
 
     /// Whether to read the record now. `None` when the search is over.
     pub(crate) fn reads(&mut self, now: Moment) -> Option<bool> {
+        // A leftover is forgotten once its last read has been made.
         let last_read = self.last_read;
-        self.leftovers.retain(|leftover| last_read < leftover.since.after(LATEST));
-        let mut times = self.leftovers.iter().flat_map(|leftover| READ_AFTER.map(|time| leftover.since.after(time)));
-        let is_due = times.any(|at| last_read < at && at <= now);
-        self.last_read = if is_due { now } else { last_read };
-        (!self.leftovers.is_empty()).then_some(is_due)
+        self.leftovers.retain(|leftover| last_read < leftover.since.after(MAX_REQUEST_DELAY));
+        if self.leftovers.is_empty() {
+            return None;
+        }
+
+        let is_due = self.leftovers.iter().any(|leftover| leftover.is_read_due(last_read, now));
+        if is_due {
+            self.last_read = now;
+        }
+        Some(is_due)
     }
 
-    /// Whether to delete a record with this version.
+    /// Whether to delete a record that has this version.
     pub(crate) fn deletes(&self, version: &Version, now: Moment) -> bool {
-        let is_needed = |leftover: &Leftover| leftover.is_release && now < leftover.since.after(REFUSES_FOR);
-        self.leftovers.iter().any(|leftover| leftover.version == *version && !is_needed(leftover))
+        self.leftovers.iter().any(|leftover| leftover.version == *version && !leftover.is_needed(now))
     }
 }
 
-fn push<T>(latest: &mut VecDeque<T>, next: T) {
-    if latest.len() == MAX_VERSIONS {
-        latest.pop_front();
+/// Appends `item`, and drops the oldest item if there would be more than [`MAX_VERSIONS`].
+fn push_bounded<T>(items: &mut VecDeque<T>, item: T) {
+    if items.len() == MAX_VERSIONS {
+        items.pop_front();
     }
-    latest.push_back(next);
+    items.push_back(item);
 }

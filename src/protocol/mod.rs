@@ -2,7 +2,7 @@
 //! randomness. Start reading at this page.
 //!
 //! ```text
-//! A Campaign:   answers ──▶ Observation ──verdict──▶ Candidate::next ──▶ Campaign::step ──▶ Read, Wait or Claim
+//! A Campaign: responses ──▶ Observation ──verdict──▶ Candidate::next ──▶ Campaign::step ──▶ Read, Wait or Claim
 //!
 //! A claim is a Holder:
 //!
@@ -17,7 +17,7 @@
 //!
 //! These state machines decide safety. They use `types.rs`, `pending_writes.rs`, and the margins of `src/timing.rs`.
 //!
-//! | question | answered by |
+//! | question | decided by |
 //! | --- | --- |
 //! | May a record be claimed, and with which fencing token? | [`Observation`], which issues a [`Claimable`] |
 //! | When is a lease held, until when, and when is it lost? | [`Holder`], which is made only from a `Claimable` |
@@ -27,11 +27,11 @@
 //! | May a restarted process release the lease of its predecessor? | [`CrashFileMark`] |
 //! | When is a record removed that has come back after its deletion? | [`LeftoverSearch`] |
 //!
-//! They are right only if their drivers tell them the truth, and do what they say:
+//! The state machines are right only if their drivers report the truth, and execute the steps that they return:
 //!
 //! | what must hold | where |
 //! | --- | --- |
-//! | the clock counts suspended time, and a step back is noticed | `src/clock.rs`, `src/clock/steady.rs` |
+//! | the clock counts suspended time, and a jump back is noticed | `src/clock.rs`, `src/clock/steady.rs` |
 //! | the clock is read before a send and after a response | `src/lease`: `driver.rs`, `Acquisition::read`, `Context::observe`, `RecordCache::with` |
 //! | versions are random | `src/lease/random.rs` |
 //! | a write has the holder's condition, and counts only with proof | `src/store`: `write.rs`, `format/expression.rs`, `transport/response_check.rs` |
@@ -42,24 +42,27 @@
 //! Fence records, release files, crash files and deleted records each add a driver in `src/lease`: `seal.rs`,
 //! `release_file.rs`, `crash_file.rs` and `sweep.rs`.
 //!
-//! That is about 6,700 lines without tests, or 4,800 without comments too. The four options add 900 lines.
+//! That is about 7,000 lines without tests, or 4,900 without comments too. The four options add 900 lines.
 //!
-//! Three duties of the code that waits rest on no type. [`Candidate::next`] passes the true time to
-//! [`Observation::claimable`]. `Campaign::prepare` claims nothing in a table that `src/lease/table_state.rs` knows to be
-//! unusable (R14). And [`Campaign::step_claim`] hands a lease out only once its fencing token is sealed (R6).
+//! The code that waits has three duties that no type enforces:
+//!
+//! - [`Candidate::next`] passes the true time to [`Observation::claimable`].
+//! - `Campaign::prepare` claims nothing in a table that `src/lease/table_state.rs` knows to be unusable (R14).
+//! - [`Campaign::step_claim`] hands a lease out only once its fencing token is sealed (R6).
 //!
 //! # What only decides when
 //!
-//! The files in [`pacing`] decide when requests are sent, and the safety files may not use them. These combine the two:
+//! The files in [`pacing`] decide when requests are sent, and the safety files may not use them. These types combine
+//! pacing with the safety files:
 //!
-//! | question | answered by |
+//! | question | decided by |
 //! | --- | --- |
 //! | What does an acquisition do next, until it is won or given up? | [`Campaign`] |
 //! | Is the record read now, or claimed? | [`Candidate`] |
 //! | Which of several locks does one caller claim? | [`Choice`] |
 //! | Is a lock released, or passed on to the next caller? | [`LockRelease`] |
 //!
-//! All of them repeat a failed request by [`Retry`], with the pauses of a [`Backoff`].
+//! [`Retry`] schedules the repetitions of a failed request, with the pauses of a [`Backoff`].
 //!
 //! [`TableTime`] estimates the table's time of day, on which no lease depends.
 //!
@@ -67,8 +70,8 @@
 //!
 //! Comments name rules (R1 …) and invariants (I1 …) by their numbers in `docs/internals/rules.md`.
 //!
-//! The two rules for clocks have two types: [`HeldUntil`] is made only from a send time, [`FirstSeen`] only from a
-//! response time.
+//! Two types enforce the rules for clocks: [`HeldUntil`] is made only from a send time (R1), and [`FirstSeen`] only
+//! from a response time (R2).
 
 mod campaign;
 mod candidate;

@@ -1,36 +1,37 @@
 //! What a restarted process may do with the release that its predecessor has left in a crash file (R17).
 //!
-//! A process locks its crash file and never unlocks it, so the next one that gets the lock knows that the last owner is
-//! dead. But a lock belongs to a file, and the release to its content. A copy of the file is not locked, although the
-//! process that wrote its content lives. So each owner first marks the content with the identity of the file.
+//! A process locks its crash file and never unlocks it, so the next process that gets the file lock knows that the last
+//! owner is dead. But the lock belongs to the file, while the release is part of its content. A copy of the file has
+//! the release and is not locked, although the process that wrote the release may be alive. So each owner first marks
+//! the content with the identity of the file.
 
 use std::time::Duration;
 
 use super::types::Moment;
 
-/// Crashes of a holder that follow each other within this time are a crash loop.
+/// Two crashes of a holder within this time count as a crash loop.
 const CRASH_LOOP: Duration = Duration::from_secs(300);
 
-/// What the owner of a crash file writes into it, before any release.
+/// What the owner of a crash file writes into that file, before any release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CrashFileMark {
-    /// Names the locked file among all files of all machines.
+    /// Identifies the locked file among all files of all machines.
     pub(crate) file: String,
-    /// Names the owner among all processes.
+    /// Identifies the owner among all processes.
     pub(crate) process: String,
-    /// For how long after its death others may still act for the owner.
+    /// For how long after the owner's death its requests may still take effect. The release waits that long.
     pub(crate) settle: Duration,
-    /// When the death of a holder was last found here.
+    /// When a process last found that the previous owner of this file had died while it held the lease.
     pub(crate) last_crash: Option<Moment>,
-    /// Until then, the candidates of other machines go first. In a crash loop, each has time to read the record twice.
+    /// The owner claims nothing before this moment, so that in a crash loop the candidates of other machines go first.
     pub(crate) claims_from: Moment,
 }
 
 impl CrashFileMark {
-    /// This process has just locked a file with the mark `found`, and with a release if `was_holder`. It takes over what is
-    /// known of crashes. Returns when the release may be sent, or `None` if it must not be.
+    /// Updates this process's mark after it has locked a file with the mark `found`. `was_holder` says whether the file
+    /// has a release. Returns when that release may be sent, or `None` if it must not be sent.
     ///
-    /// All other candidates read the record once in `others_read_within`.
+    /// `others_read_within` is the time in which every other candidate reads the record once.
     pub(crate) fn take_over(
         &mut self,
         found: Option<Self>,
@@ -38,11 +39,24 @@ impl CrashFileMark {
         others_read_within: Duration,
         now: Moment,
     ) -> Option<Moment> {
-        // A later elector of a process gets the lock of an earlier one.
-        let dead = found.filter(|found| found.file == self.file && found.process != self.process)?;
-        (self.last_crash, self.claims_from) = (dead.last_crash, dead.claims_from);
-        let releases_at = was_holder.then(|| now.after(dead.settle))?;
-        if self.last_crash.replace(now).is_some_and(|before| now.since(before) < CRASH_LOOP) {
+        // The file lock proves no death if the content was copied from another file, or if an earlier elector of this
+        // very process wrote it.
+        let previous = found?;
+        if previous.file != self.file || previous.process == self.process {
+            return None;
+        }
+
+        self.last_crash = previous.last_crash;
+        self.claims_from = previous.claims_from;
+        if !was_holder {
+            return None;
+        }
+
+        let releases_at = now.after(previous.settle);
+        let is_crash_loop = previous.last_crash.is_some_and(|crash| now.since(crash) < CRASH_LOOP);
+        self.last_crash = Some(now);
+        if is_crash_loop {
+            // Every other candidate gets the time to read the released record twice.
             self.claims_from = releases_at.after(others_read_within.saturating_mul(2));
         }
         Some(releases_at)

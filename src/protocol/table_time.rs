@@ -1,23 +1,24 @@
-//! The one estimate of the table's time of day, for a host whose wall clock may be wrong. No lease depends on it.
+//! An estimate of the table's time of day, for a host whose wall clock may be wrong. No lease depends on this time.
 //!
-//! Jobs are due by this time, records are stamped with it, and views count ages from it. Between responses it advances by
-//! the monotonic clock, so a step of the wall clock counts only once the table agrees. Otherwise a leader whose clock
-//! steps an hour ahead would decide about the occurrences of that hour, and no later leader could run them.
+//! Jobs are due by this time, records are stamped with it, and views count ages from it. Between responses the estimate
+//! advances by the monotonic clock, so a jump of the wall clock counts only once the table agrees. Otherwise a leader
+//! whose clock jumps an hour ahead would run or skip the occurrences of that hour, and no later leader could run them.
 
-/// A wall clock that differs by more milliseconds is wrong. The table reports whole seconds, so the difference is known to
-/// about one.
-const TOLERATED: i64 = 2_000;
-/// By how many milliseconds slow responses may have misled an estimate.
-const MAX_ERROR: i64 = 5_000;
+/// The wall clock counts as wrong if it differs from the table's time by more than this. The table reports whole
+/// seconds, so the difference is known only to about one second.
+const TOLERATED_MILLIS: i64 = 2_000;
+/// The largest error that slow responses are assumed to have caused in an estimate.
+const MAX_ERROR_MILLIS: i64 = 5_000;
 
 /// What the clocks of a host show, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockReading {
-    /// Since 1970.
+    /// The wall clock, counted from 1970.
     pub(crate) wall: i64,
     pub(crate) monotonic: i64,
 }
 
+/// The table's time of day, as an offset from this host's monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TableTime {
     /// The table's time when the monotonic clock showed 0, in milliseconds since 1970.
@@ -25,37 +26,42 @@ pub(crate) struct TableTime {
 }
 
 impl TableTime {
-    /// Takes the wall clock for right.
+    /// The estimate that assumes that the wall clock is right.
     pub(crate) fn of_wall_clock(clocks: ClockReading) -> Self {
         Self { origin: clocks.wall.saturating_sub(clocks.monotonic) }
     }
 
-    /// The estimate after a response with this `date`, in seconds since 1970. `sent` is by the monotonic clock.
+    /// The estimate after a response with this `date`, in seconds since 1970. `known` is the previous estimate, and
+    /// `sent` is the monotonic time of the request.
     ///
-    /// The table has read its clock at some moment between the send and the receipt. The estimate leaves the wall clock
-    /// only as far as that interval demands, so a right clock is never corrected, however slow the response is.
+    /// The table has read its clock at some moment between the send and the receipt. The estimate departs from the wall
+    /// clock only as far as that interval demands, so a right clock is never corrected, however slow the response is.
     pub(crate) fn after_response(known: Option<Self>, sent: i64, date: i64, received: ClockReading) -> Self {
+        // The true origin lies between `earliest` and `latest`.
         let date = date.saturating_mul(1_000);
         let earliest = date.saturating_sub(received.monotonic);
         let latest = date.saturating_add(1_000).saturating_sub(sent);
         let misses_by = |time: Self| earliest.saturating_sub(time.origin).max(time.origin.saturating_sub(latest));
         let wall = Self::of_wall_clock(received);
 
-        // A correction that is about right is kept, so that the time does not jump between two stamps of one term.
+        // A correction that is about right is kept, so that the time does not jump between two stamps of one term. But
+        // a small correction is dropped once the wall clock agrees with a response.
         if let Some(known) = known {
             let correction = known.ahead(received).saturating_abs();
-            let was_set_right = misses_by(wall) <= 0 && correction <= MAX_ERROR;
-            if correction > 0 && misses_by(known) <= TOLERATED && !was_set_right {
+            let is_about_right = misses_by(known) <= TOLERATED_MILLIS;
+            let is_needless = misses_by(wall) <= 0 && correction <= MAX_ERROR_MILLIS;
+            if correction > 0 && is_about_right && !is_needless {
                 return known;
             }
         }
+
         Self { origin: wall.origin.max(earliest).min(latest) }
     }
 
     /// By how many milliseconds the wall clock is ahead if it is wrong, and 0 if it is right.
     pub(crate) fn ahead(self, clocks: ClockReading) -> i64 {
         let ahead = Self::of_wall_clock(clocks).origin.saturating_sub(self.origin);
-        if ahead.saturating_abs() > TOLERATED { ahead } else { 0 }
+        if ahead.saturating_abs() > TOLERATED_MILLIS { ahead } else { 0 }
     }
 }
 
@@ -70,7 +76,7 @@ mod tests {
         ClockReading { wall: BOOT + monotonic + offset, monotonic }
     }
 
-    /// One request of a host whose wall clock is `offset` ahead.
+    /// The estimate after one request of a host whose wall clock is `offset` ahead.
     fn exchange(known: Option<TableTime>, offset: i64, [sent, dated, received]: [i64; 3]) -> TableTime {
         TableTime::after_response(known, sent, (BOOT + dated) / 1_000, clocks(received, offset))
     }

@@ -1,10 +1,10 @@
-//! Bounds texts of records in debug output: another client may have written 400 KB.
+//! Limits the length of a record's texts in debug output, because another client may have written 400 KB.
 
 use std::fmt;
 
 const MAX_CHARS: usize = 200;
 
-/// Shows the beginning of a text.
+/// A text whose `Debug` output shows only its first [`MAX_CHARS`] characters.
 pub(crate) struct Truncated<'a>(pub(crate) &'a str);
 
 impl fmt::Debug for Truncated<'_> {
