@@ -15,25 +15,38 @@ pub(super) async fn run<T>(
     lock: Lock,
     work: impl AsyncFnOnce(&Lock) -> Result<T, BoxError>,
 ) -> Result<T, Error> {
-    let (state, mut output) = (lock.state(), None);
-    // I5: no release while this exists. It comes before the check, so the keeper sees it unless the check fails.
+    let state = lock.state();
+    let mut output = None;
+
+    // I5: the keeper does not release the lock while this guard exists. The guard is created before the `ensure` below,
+    // so either the keeper sees the guard, or `ensure` sees that the lock is ending and the work never starts.
     let work_guard = WorkGuard::new(state);
-    let guarded = async {
+    let guarded_work = async {
         lock.ensure(Duration::ZERO)?;
-        output = Some(state.step_while(|| state.is_valid(), pin!(work(&lock))).await?);
+        let running_work = pin!(work(&lock));
+        let value = state.step_while(|| state.is_valid(), running_work).await?;
+        output = Some(value);
         Ok(())
     };
-    let outcome = work::run(guarded, time_is_over(locks, state), || state.must_stop()).await;
-    // Work that has blocked its thread may have outlasted the lock.
+    let outcome = work::run(guarded_work, wait_until_work_must_be_dropped(locks, state), || state.must_stop()).await;
+
+    // Work that blocks its thread can't be dropped in time, so it may have returned after the lock was lost. Its output
+    // is then discarded, because `Ok` promises that the lock was valid until the end of the work.
     let is_held = state.is_valid();
-    let result = output.filter(|_| is_held).ok_or_else(|| lock.ended());
+    if !is_held {
+        output = None;
+    }
+    let result = output.ok_or_else(|| lock.ended());
     drop(work_guard);
-    // After a loss the release is of little use to others, and the store is probably silent. The caller must learn of the
-    // loss, so the release gets the time of one request here, and then goes on in the background.
+
+    // If the lock was lost, its release is of little use to other clients, and the store is probably not responding.
+    // The caller must learn of the loss soon, so this function then waits for only one attempt of the release, and the
+    // keeper continues the release in the background.
     tokio::select! { biased;
         released = lock.release().into_future() => { released?; }
         _ = locks.pause(locks.timing().attempt_timeout()), if !is_held => {}
     }
+
     match outcome {
         Outcome::Failed(mut failure) => {
             failure.resume_panic();
@@ -43,16 +56,19 @@ pub(super) async fn run<T>(
     }
 }
 
-/// Waits until the lock is lost, or until the drain timeout after a voluntary end (R7).
-async fn time_is_over(locks: &LockClient, state: &LeaseState) {
-    let drained = async {
+/// Waits until the lock is lost, or until the drain timeout has passed after a voluntary end (R7).
+async fn wait_until_work_must_be_dropped(locks: &LockClient, state: &LeaseState) {
+    let drain_timeout = async {
         state.cancelled().await;
+
         let now = state.clock().now();
-        // If the keeper has ended, so has the lock.
-        _ = locks.pause(state.cancelled_at().unwrap_or(now).after(DRAIN).since(now)).await;
+        let drain_deadline = state.cancelled_at().unwrap_or(now).after(DRAIN);
+        // The pause fails only if the keeper has ended. The lock has then ended too, so the work must be dropped now.
+        _ = locks.pause(drain_deadline.since(now)).await;
     };
+
     tokio::select! { biased;
         () = state.invalid() => {}
-        () = drained => {}
+        () = drain_timeout => {}
     }
 }
