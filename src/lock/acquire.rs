@@ -10,29 +10,32 @@ use futures::FutureExt;
 use smallvec::smallvec;
 
 use super::LockClient;
-use super::any::{self, Keys, Wanted};
+use super::any::{self, Keys, WantedKeys};
 use super::handle::Lock;
 use super::lock_events::{FailureLog, LockEvents};
 use super::scope;
-use super::session_monitor::{Callback, Monitor};
+use super::session_monitor::{Callback, SessionMonitor};
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::lease::{AcquireRequest, FencingTokens, LockRequest, Purpose, WorkLimits, deletes_tokens, learn_expiry};
 use crate::protocol::{Creation, MAX_CHOICES, Reentry, Takeover, WaitPolicy};
 use crate::store::{DataChange, Key};
+
+/// The shortest period that [`Acquire::refresh_every`] accepts.
+const MIN_REFRESH: Duration = Duration::from_millis(1);
 
 /// A pending [`LockClient::acquire`]. [Run](Self::run) work under the lock, or await this to get the [`Lock`].
 #[must_use = "an acquisition does nothing until it is awaited"]
 pub struct Acquire {
     locks: LockClient,
     wait: Option<Duration>,
-    /// The caller wants one of them.
+    /// The caller wants the lock on any one of these keys.
     keys: Keys,
     data: DataChange,
     refresh: Option<Duration>,
     settings: LockRequest,
     limits: Option<Box<WorkLimits>>,
     failure_log: Option<Arc<FailureLog>>,
-    callback: Option<Callback>,
+    monitor_callback: Option<Callback>,
     safe_time: Option<Duration>,
 }
 
@@ -49,7 +52,7 @@ impl LockClient {
     ///
     /// Callers that share a client get the lock in the order of their arrival, and only one of them reads the record.
     /// The exception is overload: while callers are timing out, the newest caller goes first, because the oldest would
-    /// time out before its claim is answered. A caller that has already waited longer than those that time out keeps
+    /// time out before its claim has a response. A caller that has already waited longer than those that time out keeps
     /// its place.
     ///
     /// A client that takes a lock repeatedly leaves it free from time to time, so that other clients get a turn.
@@ -84,7 +87,7 @@ impl LockClient {
     /// time, chosen at random among the free ones. It watches all holders together, so
     /// [`take_over_if_dead`](Acquire::take_over_if_dead) takes about one lease however many keys there are. If a record
     /// is unusable or access to it is denied, the client skips that key and logs a warning. If a claim fails or is
-    /// slow, the caller also claims another key, and later callers avoid the first key until a claim of it is answered.
+    /// slow, the caller also claims another key, and later callers avoid the first key until its claim has a response.
     ///
     /// If many callers of one client wait for the same keys, only the first 1,024 / N of them watch the records. The
     /// others queue in order, and do not wait beyond their limit for a holder that may be dead.
@@ -110,8 +113,9 @@ impl LockClient {
     /// # Ok(()) }
     /// ```
     pub fn acquire_any(&self, keys: impl IntoIterator<Item = impl Into<Key>>) -> Acquire {
-        // One more than the limit is enough to refuse an iterator without an end.
-        Acquire::new(self.clone(), keys.into_iter().take(usize::from(MAX_CHOICES) + 1).map(Into::into).collect())
+        // The iterator may be endless. One key more than the limit is enough for the later check to reject it.
+        let keys = keys.into_iter().take(usize::from(MAX_CHOICES) + 1);
+        Acquire::new(self.clone(), keys.map(Into::into).collect())
     }
 
     /// Acquires the lock on `key` if it is free now, and returns `None` if it is held. It does not queue behind
@@ -145,17 +149,16 @@ impl LockClient {
 
 impl Acquire {
     fn new(locks: LockClient, keys: Keys) -> Self {
-        let (data, settings) = (DataChange::Keep, LockRequest::DEFAULT);
         Self {
             locks,
             wait: None,
             keys,
-            data,
+            data: DataChange::Keep,
             refresh: None,
-            settings,
+            settings: LockRequest::DEFAULT,
             limits: None,
             failure_log: None,
-            callback: None,
+            monitor_callback: None,
             safe_time: None,
         }
     }
@@ -281,7 +284,7 @@ impl Acquire {
     }
 
     /// Deletes the record when this lock is released, also by a drop or a shutdown. Only with
-    /// [`FencingTokens::Disabled`](crate::FencingTokens::Disabled), because a deleted record forgets its token.
+    /// [`FencingTokens::Disabled`](crate::FencingTokens::Disabled), because a deleted record loses its fencing token.
     ///
     /// [`LockClientBuilder::delete_on_release`](crate::LockClientBuilder::delete_on_release) sets this for all locks of
     /// a client, and explains when a record may remain anyway.
@@ -313,7 +316,7 @@ impl Acquire {
     /// A callback that is late is still called, unless the lock was released before. It belongs to this acquisition
     /// alone, and runs as a task of the tokio runtime in which the acquisition is awaited.
     pub fn session_monitor(mut self, callback: impl FnOnce() + Send + 'static) -> Self {
-        self.callback = Some(Box::new(callback));
+        self.monitor_callback = Some(Box::new(callback));
         self
     }
 
@@ -397,7 +400,8 @@ impl Acquire {
         F: AsyncFnOnce(&Lock) -> Result<T, BoxError>,
     {
         let locks = self.locks.clone();
-        scope::run(&locks, self.await?, work).await
+        let lock = self.await?;
+        scope::run(&locks, lock, work).await
     }
 
     /// As [`run`](Self::run), but only if the lock is [free now](Self::try_now). `None` if it is held.
@@ -429,68 +433,79 @@ impl Acquire {
         self
     }
 
-    /// Logs no failure again that an earlier acquisition with the same `log` has logged.
+    /// Shares `log` with earlier acquisitions, so that a failure which they have logged is not logged again.
     #[cfg(feature = "shards")]
     pub(crate) fn failure_log(mut self, log: &Arc<FailureLog>) -> Self {
         self.failure_log = Some(Arc::clone(log));
         self
     }
 
-    fn take_keys(&mut self) -> Result<Wanted, Error> {
-        Wanted::check(&self.locks, std::mem::take(&mut self.keys))
+    fn take_keys(&mut self) -> Result<WantedKeys, Error> {
+        let keys = std::mem::take(&mut self.keys);
+        WantedKeys::new(&self.locks, keys)
     }
 
-    async fn send(self, wanted: &Wanted, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
-        let Self { locks, data, refresh, settings, limits, failure_log, callback, safe_time, .. } = self;
+    /// Validates the settings, and asks the keeper for one of the `wanted` locks. Returns `None` if they are held.
+    async fn send(self, wanted: &WantedKeys, wait_policy: WaitPolicy) -> Result<Option<Lock>, Error> {
+        let Self { locks, data, refresh, settings, limits, failure_log, monitor_callback, safe_time, .. } = self;
         let context = locks.context();
+
         context.store.check_content(&data, &settings.attributes, &settings.removed)?;
+        // No additional attribute may be the table's TTL attribute, so the client must know that attribute's name first.
         if !settings.attributes.is_empty() && context.table_state.lacks_expiry() {
             Box::pin(locks.keeper.call(|context| async move { learn_expiry(&context).map(Ok).await })).await?;
         }
-        settings.attributes.iter().try_for_each(|(name, _)| context.table_state.check_attribute(name))?;
+        for (name, _) in &settings.attributes {
+            context.table_state.check_attribute(name)?;
+        }
+
         if settings.delete_on_release && context.settings.fencing != FencingTokens::Disabled {
             return Err(deletes_tokens());
         }
-        let timing = context.settings.timing;
-        if let Some(period) = refresh.filter(|period| *period < MIN_REFRESH || *period > timing.lease()) {
-            return Err(Error::new(
-                ErrorKind::InvalidInput,
-                format!(
-                    "the record can't be read every {period:?}: choose between 1ms and the lease, {:?}",
-                    timing.lease()
-                ),
-            ));
+        if let Some(period) = refresh {
+            check_refresh_period(period, context.settings.timing.lease())?;
         }
-        let armed = callback
-            .map(|callback| Monitor { callback, safe_time }.arm(timing, context.settings.renewal))
+        let monitor = monitor_callback
+            .map(|callback| SessionMonitor::new(callback, safe_time, context.settings.timing, context.settings.renewal))
             .transpose()?;
-        let request = |key: &Key, data, limits, settings| {
-            let failures = failure_log.clone().unwrap_or_default();
-            let observer = Arc::new(LockEvents::new(key, context.telemetry.clone(), context.clock, failures));
-            let (key, purpose) = (key.clone(), Purpose::Lock(settings));
-            AcquireRequest { key, wait_policy, data, refresh, limits, observer, purpose }
+
+        let request_for = |key: &Key, data, limits, settings| {
+            let failure_log = failure_log.clone().unwrap_or_default();
+            let observer = Arc::new(LockEvents::new(key, context.telemetry.clone(), context.clock, failure_log));
+            let purpose = Purpose::Lock(settings);
+            AcquireRequest { key: key.clone(), wait_policy, data, refresh, limits, observer, purpose }
         };
         let lock = match wanted {
-            Wanted::One(key) => locks.request(request(key, data, limits, settings)).await?,
-            Wanted::Any(set) => {
-                // These can get other locks than the callers before them, so they must not wait for those.
-                let has_own_wishes = settings.reentry == Reentry::Allowed || settings.creation == Creation::Refused;
-                let one_of = |key: &Key, choice| {
-                    request(key, data.clone(), limits.clone(), LockRequest { choice: Some(choice), ..settings.clone() })
+            WantedKeys::One(key) => locks.request(request_for(key, data, limits, settings)).await?,
+            WantedKeys::Any(set) => {
+                // With either of these settings, the locks that this caller can get differ from those that earlier
+                // callers can get. So this caller must not queue behind them.
+                let skips_queue = settings.reentry == Reentry::Allowed || settings.creation == Creation::Refused;
+                let queue_policy = if skips_queue { WaitPolicy::Try } else { wait_policy };
+
+                let request_in_set = |key: &Key, choice| {
+                    let settings = LockRequest { choice: Some(choice), ..settings.clone() };
+                    request_for(key, data.clone(), limits.clone(), settings)
                 };
-                let behind_others = if has_own_wishes { WaitPolicy::Try } else { wait_policy };
-                // Boxed: every waiter for a single lock would reserve its size.
-                Box::pin(any::acquire(&locks, set, behind_others, one_of)).await?
+                // This future is boxed, because it would otherwise enlarge the future of every waiter for a single lock.
+                Box::pin(any::acquire(&locks, set, queue_policy, request_in_set)).await?
             }
         };
-        if let (Some(armed), Some(lock)) = (armed, &lock) {
-            armed.watch(lock.state());
+
+        if let (Some(monitor), Some(lock)) = (monitor, &lock) {
+            monitor.spawn(lock.state());
         }
         Ok(lock)
     }
 }
 
-const MIN_REFRESH: Duration = Duration::from_millis(1);
+fn check_refresh_period(period: Duration, lease: Duration) -> Result<(), Error> {
+    if period < MIN_REFRESH || period > lease {
+        let message = format!("the record can't be read every {period:?}: choose between 1ms and the lease, {lease:?}");
+        return Err(Error::new(ErrorKind::InvalidInput, message));
+    }
+    Ok(())
+}
 
 impl IntoFuture for Acquire {
     type Output = Result<Lock, Error>;
@@ -504,12 +519,19 @@ impl IntoFuture for Acquire {
                 Some(Duration::ZERO) => WaitPolicy::Try,
                 Some(wait) => WaitPolicy::Until(now.after(wait)),
             };
-            let (locks, wanted) = (self.locks.clone(), self.take_keys()?);
-            let is_short = self.settings.takeover == Takeover::WithinLimit
+            let locks = self.locks.clone();
+            let wanted = self.take_keys()?;
+
+            // A wait below one lease can't tell whether the holder is dead, which the error of a timeout then explains.
+            let is_short_wait = self.settings.takeover == Takeover::WithinLimit
                 && self.wait.is_some_and(|wait| wait < locks.timing().lease());
-            let acquired =
-                self.send(&wanted, wait_policy).await.and_then(|lock| lock.ok_or_else(|| wanted.not_free(&locks)));
-            acquired.map_err(|error| if is_short { error.after_short_wait() } else { error })
+
+            let error = match self.send(&wanted, wait_policy).await {
+                Ok(Some(lock)) => return Ok(lock),
+                Ok(None) => wanted.timeout_error(&locks),
+                Err(error) => error,
+            };
+            Err(if is_short_wait { error.after_short_wait() } else { error })
         })
     }
 }

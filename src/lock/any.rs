@@ -1,4 +1,4 @@
-//! The acquisition of any one of several locks: one request to the keeper for each key, and one answer for the caller.
+//! The acquisition of any one of several locks: one request to the keeper for each key, and one result for the caller.
 
 use std::sync::Arc;
 
@@ -13,138 +13,185 @@ use crate::lease::{AcquireRequest, Context, KeySet, SharedChoice};
 use crate::protocol::{MAX_CHOICES, Moment, WaitPolicy};
 use crate::store::Key;
 
-/// As the caller has named them. Most callers want one certain lock.
+/// The keys that a caller has passed, not yet validated. Most callers pass one key, which is stored without allocation.
 pub(super) type Keys = SmallVec<[Key; 1]>;
 
-/// The keys as the table has them.
-pub(super) enum Wanted {
+/// The validated keys of an acquisition, in the form in which the table stores them.
+pub(super) enum WantedKeys {
     One(Key),
     Any(Arc<KeySet>),
 }
 
-impl Wanted {
-    pub(super) fn check(locks: &LockClient, keys: Keys) -> Result<Self, Error> {
+impl WantedKeys {
+    /// Fails if a key is invalid or appears twice, or if there are no keys or too many.
+    pub(super) fn new(locks: &LockClient, keys: Keys) -> Result<Self, Error> {
+        let invalid = |message: String| Error::new(ErrorKind::InvalidInput, message);
         let mut keys: Keys = keys.into_iter().map(|key| locks.key(key)).collect::<Result<_, _>>()?;
         keys.sort();
-        let why = match &keys[..] {
-            [] => "there is no key to acquire: name at least one".to_owned(),
-            [key] => return Ok(Self::One(key.clone())),
-            _ if keys.len() > MAX_CHOICES.into() => format!("there are too many keys: name {MAX_CHOICES} at most"),
-            _ => match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-                Some(pair) => format!("the key {} is named twice: name each one once", pair[0]),
-                None => return Ok(Self::Any(locks.context().key_sets.get(&keys))),
-            },
-        };
-        Err(Error::new(ErrorKind::InvalidInput, why))
+
+        if let [key] = &keys[..] {
+            return Ok(Self::One(key.clone()));
+        }
+
+        if keys.is_empty() {
+            return Err(invalid("there is no key to acquire: name at least one".to_owned()));
+        }
+        if keys.len() > MAX_CHOICES.into() {
+            return Err(invalid(format!("there are too many keys: name {MAX_CHOICES} at most")));
+        }
+        if let Some(pair) = keys.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(invalid(format!("the key {} is named twice: name each one once", pair[0])));
+        }
+        Ok(Self::Any(locks.context().key_sets.get(&keys)))
     }
 
-    /// The error of a caller that has got none of the locks in its time. It describes one of them.
-    pub(super) fn not_free(&self, locks: &LockClient) -> Error {
+    /// The error for a caller that has got none of the locks within its time limit. The error describes one of the locks.
+    pub(super) fn timeout_error(&self, locks: &LockClient) -> Error {
         let keys = match self {
             Self::One(key) => return locks.context().not_free(key),
             Self::Any(set) => &set.keys,
         };
+
+        // Prefer a lock that is not paused, so that the error reports a pause only if all the locks are paused.
         let errors = keys.iter().map(|key| locks.context().not_free(key));
-        // One paused lock must not look as if all were.
         let error = errors.min_by_key(Error::is_paused);
-        error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, "no lock is free")).of_several(keys.len())
+        let error = error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, "no lock is free"));
+        error.of_several(keys.len())
     }
 }
 
-/// Acquires one of the locks. `None` if they are held. `wait`: for how long the caller waits behind earlier ones.
+/// Acquires one of the locks in `set`. Returns `None` if they are held.
+///
+/// Only callers with a permit of [`KeySet::admission`] run campaigns, which limits the number of campaigns for one set.
+/// `queue_policy` says how long this caller waits for a permit. With `Try`, the caller proceeds without a permit.
 pub(super) async fn acquire(
     locks: &LockClient,
     set: &KeySet,
-    wait: WaitPolicy,
-    request: impl Fn(&Key, Arc<SharedChoice>) -> AcquireRequest + Send,
+    queue_policy: WaitPolicy,
+    request_for: impl Fn(&Key, Arc<SharedChoice>) -> AcquireRequest + Send,
 ) -> Result<Option<Lock>, Error> {
-    let end = match wait {
-        WaitPolicy::Try => return first(locks, &set.keys, request).await,
-        WaitPolicy::Until(end) => end,
+    let deadline = match queue_policy {
+        WaitPolicy::Try => return race_campaigns(locks, &set.keys, request_for).await,
+        WaitPolicy::Until(deadline) => deadline,
         WaitPolicy::Unlimited => {
-            // The semaphore is never closed. After a shutdown, each caller in turn gets its permit and its error.
+            // The semaphore is never closed. After a shutdown, each caller in turn gets a permit, and then the error.
             let _permit = set.admission.acquire().await;
-            return first(locks, &set.keys, request).await;
+            return race_campaigns(locks, &set.keys, request_for).await;
         }
     };
+
     if let Ok(_permit) = set.admission.try_acquire() {
-        return first(locks, &set.keys, request).await;
+        return race_campaigns(locks, &set.keys, request_for).await;
     }
+
     let clock = locks.context().clock;
     let began = clock.now();
-    let Some(_permit) = admitted(locks, set, began, end).await? else { return Ok(None) };
-    let result = first(locks, &set.keys, request).await;
-    // Its campaigns may have begun too late for a look of their own.
-    let ran_out = clock.now() >= end && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable);
-    if ran_out && were_held(locks, set, began).await? { Ok(None) } else { result }
+    let Some(_permit) = wait_for_permit(locks, set, began, deadline).await? else { return Ok(None) };
+    let result = race_campaigns(locks, &set.keys, request_for).await;
+
+    // The permit may have come so late that the campaigns had no time to read the records. They then report
+    // `Unavailable`, although the reads of earlier callers may have shown that the locks were held.
+    let ran_out_of_time =
+        clock.now() >= deadline && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable);
+    if !ran_out_of_time {
+        return result;
+    }
+    let were_all_held = were_all_held_since(locks, set, began).await?;
+    if were_all_held { Ok(None) } else { result }
 }
 
-/// Waits until this caller may have its campaigns. `None` if the locks are held until `end`.
-async fn admitted<'a>(
+/// Waits for the permit to run campaigns. If `deadline` comes first, returns `None` if the locks are known to have been
+/// held, and an error otherwise.
+async fn wait_for_permit<'a>(
     locks: &LockClient,
     set: &'a KeySet,
     began: Moment,
-    end: Moment,
+    deadline: Moment,
 ) -> Result<Option<SemaphorePermit<'a>>, Error> {
-    let out_of_time = async {
-        // The campaigns of earlier callers look at the records for this one too.
-        on_keeper(locks, set, move |context, keys| keys.iter().for_each(|key| context.request_fresh_read(key, began)))
-            .await?;
-        locks.pause(end.since(locks.context().clock.now())).await?;
-        if were_held(locks, set, began).await? {
+    let timeout = async {
+        // This caller has no campaigns yet, so it asks the campaigns of earlier callers to read the records for it.
+        let request_reads = move |context: &Context, keys: &[Key]| {
+            for key in keys {
+                context.request_fresh_read(key, began);
+            }
+        };
+        on_keeper(locks, set, request_reads).await?;
+
+        locks.pause(deadline.since(locks.context().clock.now())).await?;
+
+        let were_all_held = were_all_held_since(locks, set, began).await?;
+        if were_all_held {
             return Ok(None);
         }
         let message = format!("DynamoDB answered too slowly to acquire one of {} locks", set.keys.len());
         Err(Error::new(ErrorKind::Unavailable, message))
     };
+
     tokio::select! { biased;
         permit = set.admission.acquire() => Ok(permit.ok()),
-        ended = out_of_time => ended,
+        result = timeout => result,
     }
 }
 
-/// Whether each of the locks is known to have been held since `began`.
-async fn were_held(locks: &LockClient, set: &KeySet, began: Moment) -> Result<bool, Error> {
+/// Whether each of the locks is known to have been held at some moment since `began`.
+async fn were_all_held_since(locks: &LockClient, set: &KeySet, began: Moment) -> Result<bool, Error> {
     on_keeper(locks, set, move |context, keys| keys.iter().all(|key| context.was_held_since(key, began))).await
 }
 
-/// The queues of keys get all their inputs on the keeper.
+/// Calls `function` with the keys of `set` on the keeper, because only the keeper may update the queue of callers of a key.
 async fn on_keeper<T: Send + 'static>(
     locks: &LockClient,
     set: &KeySet,
-    input: impl FnOnce(&Context, &[Key]) -> T + Send + 'static,
+    function: impl FnOnce(&Context, &[Key]) -> T + Send + 'static,
 ) -> Result<T, Error> {
     let keys = Arc::clone(&set.keys);
-    locks.keeper.call(|context| async move { Ok(input(&context, &keys)) }).await
+    locks.keeper.call(|context| async move { Ok(function(&context, &keys)) }).await
 }
 
-/// The first lock that is won. Dropping the other requests withdraws them. `None` if the locks are held.
-async fn first(
+/// Starts a campaign for each key, and returns the first lock that is won, or `None` if the locks are held. Returning
+/// drops the other requests, which withdraws them.
+async fn race_campaigns(
     locks: &LockClient,
     keys: &[Key],
-    request: impl Fn(&Key, Arc<SharedChoice>) -> AcquireRequest + Send,
+    request_for: impl Fn(&Key, Arc<SharedChoice>) -> AcquireRequest + Send,
 ) -> Result<Option<Lock>, Error> {
-    let number = u8::try_from(keys.len()).unwrap_or(MAX_CHOICES);
-    let choice = Arc::new(SharedChoice { locks: number, state: watch::Sender::default() });
-    // The first response that shows a free lock leads to the claim, so callers that start together must differ.
-    let mut order: Vec<_> = keys.iter().map(|key| (locks.context().background_random.jitter(), key)).collect();
-    order.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let mut answers = FuturesUnordered::new();
-    for (_, key) in order {
-        answers.push(locks.request(request(key, Arc::clone(&choice))));
+    let lock_count = u8::try_from(keys.len()).unwrap_or(MAX_CHOICES);
+    let choice = Arc::new(SharedChoice { locks: lock_count, state: watch::Sender::default() });
+
+    // The caller claims the first lock that a response shows as free. The keys are shuffled, so that callers which start
+    // at the same time do not all claim the same lock.
+    let mut shuffled: Vec<_> = keys.iter().map(|key| (locks.context().background_random.jitter(), key)).collect();
+    shuffled.sort_by(|one, other| one.0.total_cmp(&other.0));
+
+    let mut replies = FuturesUnordered::new();
+    for (_, key) in shuffled {
+        let request = request_for(key, Arc::clone(&choice));
+        replies.push(locks.request(request));
     }
-    let (mut is_held, mut failed, mut unusable) = (false, None, None);
-    while let Some(answer) = answers.next().await {
-        match answer {
+
+    let mut is_any_held = false;
+    let mut request_error = None;
+    let mut record_error = None;
+    while let Some(reply) = replies.next().await {
+        match reply {
             Ok(Some(lock)) => return Ok(Some(lock)),
-            Ok(None) => is_held = true,
+            Ok(None) => is_any_held = true,
             Err(error) => match error.kind() {
-                ErrorKind::Timeout => is_held = true,
-                kind if kind == ErrorKind::NoRecord || ErrorKind::OF_RECORDS.contains(&kind) => unusable = Some(error),
-                // That lock may have been free.
-                _ => failed = Some(error),
+                ErrorKind::Timeout => is_any_held = true,
+                ErrorKind::NoRecord => record_error = Some(error),
+                kind if ErrorKind::OF_RECORDS.contains(&kind) => record_error = Some(error),
+                _ => request_error = Some(error),
             },
         }
     }
-    failed.or(unusable.filter(|_| !is_held)).map_or(Ok(None), Err)
+
+    // The lock whose request failed may have been free, so the caller must not be told that the locks are held.
+    if let Some(error) = request_error {
+        return Err(error);
+    }
+    // A missing or unusable record is an error only if no other lock is worth waiting for.
+    match record_error {
+        Some(error) if !is_any_held => Err(error),
+        _ => Ok(None),
+    }
 }

@@ -71,13 +71,13 @@ impl LockClient {
         ShutdownReport { locks }
     }
 
-    /// Waits until everything so far is in metrics and logs, because the process may end right after a shutdown. Gives
-    /// up on a recorder or subscriber that hangs.
+    /// Waits until all events so far are in the metrics and logs, because the process may end right after a shutdown.
+    /// Gives up after [`RECORDING_TIMEOUT`], because a recorder or subscriber may hang.
     pub(crate) async fn recorded(&self) {
         let recorded = self.context().telemetry.recorded();
         tokio::select! { biased;
             () = recorded.wait() => {}
-            _ = self.pause(MAX_RECORDING) => {}
+            _ = self.pause(RECORDING_TIMEOUT) => {}
         }
     }
 
@@ -142,7 +142,7 @@ impl LockClient {
     /// Simulates a keeper failure, to test how your code reacts: every lease ends immediately, and nothing is released.
     #[cfg(feature = "test-util")]
     pub fn fail_keeper(&self) {
-        // A keeper that has ended has failed already.
+        // Sending fails only if the keeper has already ended, and then there is nothing left to simulate.
         let _ = self.keeper.send(Command::Fail);
     }
 
@@ -160,42 +160,49 @@ impl LockClient {
         self.keeper.call(work).await
     }
 
-    /// Waits on the keeper's timer, which needs no runtime here. Fails immediately once the keeper has ended.
+    /// Sleeps on the keeper's timer, so that the caller needs no tokio runtime. Fails as soon as the keeper has ended.
     pub(crate) async fn pause(&self, time: Duration) -> Result<(), Error> {
         self.keeper.pause(time).await
     }
 
-    /// The tries of a call whose result is of use for `time` from now on.
+    /// Returns the retry state for one call, which may retry its requests for `time` from now.
     pub(crate) fn tries(&self, time: Duration) -> Tries<'_> {
         Tries::within(&self.keeper, time)
     }
 
+    /// Whether this client sends heartbeats on a schedule.
     pub(crate) fn renews(&self) -> bool {
         self.context().settings.renewal == Renewal::Scheduled
     }
 
+    /// Validates `key`, and adds the default sort key if `key` has none.
     pub(crate) fn key(&self, key: Key) -> Result<Key, Error> {
         self.context().store.key(key)
     }
 
-    /// Sends a request to the keeper without waiting for a permit. Dropping the receiver withdraws the request.
+    /// Sends a request to the keeper without waiting for a slot in its command queue. Returns the receiver of the reply.
+    /// Dropping that receiver withdraws the request.
     pub(crate) fn send(&self, request: AcquireRequest) -> Result<Pending, Error> {
-        let (answer, pending) = oneshot::channel();
-        self.keeper.send(Command::Acquire(Box::new(request), answer, None))?;
-        Ok(pending)
+        let (reply_sender, reply) = oneshot::channel();
+        self.keeper.send(Command::Acquire(Box::new(request), reply_sender, None))?;
+        Ok(reply)
     }
 
+    /// Waits for a slot in the keeper's command queue, sends the request, and waits for the reply. Returns `None` if the
+    /// lock is held.
     pub(crate) async fn request(&self, request: AcquireRequest) -> Result<Option<Lock>, Error> {
         let permit = self.keeper.permit().await?;
-        let (answer, pending) = oneshot::channel();
-        self.keeper.send(Command::Acquire(Box::new(request), answer, Some(permit)))?;
-        let lease = pending.await.unwrap_or_else(|_| Err(self.keeper.no_answer()))?;
+        let (reply_sender, reply) = oneshot::channel();
+        self.keeper.send(Command::Acquire(Box::new(request), reply_sender, Some(permit)))?;
+
+        let lease = reply.await.unwrap_or_else(|_| Err(self.keeper.no_answer()))?;
         Ok(lease.map(|lease| Lock::new(lease, &self.keeper)))
     }
 }
 
-/// Recording an event takes microseconds, and at most 4,096 are queued.
-const MAX_RECORDING: Duration = Duration::from_millis(500);
+/// How long a shutdown waits for the telemetry thread. This is enough for a full queue of 4,096 events, because recording
+/// an event takes microseconds.
+const RECORDING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What [`LockClient::shutdown`] did.
 #[derive(Debug, Clone)]

@@ -10,28 +10,30 @@ use crate::timing::Timing;
 
 pub(crate) type Callback = Box<dyn FnOnce() + Send>;
 
-pub(super) struct Monitor {
-    pub(super) callback: Callback,
-    /// How long before the deadline the callback is due.
-    pub(super) safe_time: Option<Duration>,
-}
-
-/// A monitor with valid settings.
-pub(super) struct Armed {
+/// A session monitor whose settings are valid.
+pub(super) struct SessionMonitor {
     callback: Callback,
+    /// How long before the lock's deadline the callback is due.
     safe_time: Duration,
     runtime: tokio::runtime::Handle,
 }
 
-impl Monitor {
-    /// Checks the settings, before anything is acquired.
-    pub(super) fn arm(self, timing: Timing, renewal: Renewal) -> Result<Armed, Error> {
+impl SessionMonitor {
+    /// Validates the settings. Call this before the acquisition, so that invalid settings acquire no lock.
+    pub(super) fn new(
+        callback: Callback,
+        safe_time: Option<Duration>,
+        timing: Timing,
+        renewal: Renewal,
+    ) -> Result<Self, Error> {
         let (max, formula) = match renewal {
             Renewal::Scheduled => (timing.max_safe_time(), "validity - heartbeat - operation timeout"),
-            // The callback is due in any case, unless the lock is released or renewed before.
+            // Without scheduled heartbeats, even a healthy lock approaches its deadline, so any safe time within the
+            // validity is allowed.
             Renewal::OnDemand => (timing.validity(), "the validity"),
         };
-        let safe_time = self.safe_time.unwrap_or(max / 2);
+
+        let safe_time = safe_time.unwrap_or(max / 2);
         if safe_time > max {
             return Err(Error::new(
                 ErrorKind::InvalidInput,
@@ -41,14 +43,14 @@ impl Monitor {
                 ),
             ));
         }
-        let runtime = current_runtime("a session monitor runs on a tokio runtime: acquire the lock inside of one")?;
-        Ok(Armed { callback: self.callback, safe_time, runtime })
-    }
-}
 
-impl Armed {
-    /// Watches this acquisition on the runtime of the caller, never on the keeper (R10).
-    pub(super) fn watch(self, state: &Arc<LeaseState>) {
+        let runtime = current_runtime("a session monitor runs on a tokio runtime: acquire the lock inside of one")?;
+        Ok(Self { callback, safe_time, runtime })
+    }
+
+    /// Spawns the task that watches the lock. The task runs on the caller's runtime, because the callback is user code,
+    /// which must not delay the keeper (R10).
+    pub(super) fn spawn(self, state: &Arc<LeaseState>) {
         let state = Arc::clone(state);
         let Self { callback, safe_time, runtime } = self;
         runtime.spawn(async move {
@@ -57,18 +59,23 @@ impl Armed {
                     // The user ended the lock and needs no warning.
                     return;
                 }
-                let lowered = state.lowered();
-                // The clock decides, and not the timer: a callback may be late, but is never skipped.
-                // A lease that was made shorter is closer to its deadline although no heartbeat is missing.
+
+                // This future is created before the deadline is read, so that it misses no change of the deadline.
+                let deadline_moved_earlier = state.lowered();
+
+                // The due time is calculated from the clock after each wake-up, so a callback may be late, but is never
+                // skipped. A shortened lease can be within `safe_time` of its deadline although no heartbeat is missing.
+                // So the callback also waits until a heartbeat is overdue, but never beyond the deadline.
                 let remaining = state.remaining();
-                let left = remaining.saturating_sub(safe_time).max(state.overdue_in()).min(remaining);
-                if left.is_zero() {
+                let due_in = remaining.saturating_sub(safe_time).max(state.overdue_in()).min(remaining);
+                if due_in.is_zero() {
                     break;
                 }
-                let due = state.clock().now().after(left);
+
+                let due = state.clock().now().after(due_in);
                 tokio::select! { biased;
                     () = state.cancelled() => {}
-                    () = lowered => {}
+                    () = deadline_moved_earlier => {}
                     () = state.clock().sleep_until(due) => {}
                 }
             }
