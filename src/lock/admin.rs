@@ -1,8 +1,10 @@
 //! Operations that need no lock: reading and listing records, and the operations for operators.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures::Stream;
+use aws_sdk_dynamodb::types::AttributeValue;
+use futures::{Stream, StreamExt, stream};
 
 use super::client::LockClient;
 use super::records::{no_record, refuse_newer};
@@ -53,13 +55,16 @@ impl LockClient {
     pub async fn past_terms(&self, key: impl Into<Key>) -> Result<Vec<PastTerm>, Error> {
         let key = self.key(key.into())?;
         let read = |context: Arc<Context>| async move {
-            // In this order: a term that ends in between is in one of the two.
+            // The next leader moves a term from the record to the history. Reading the record first ensures that a term
+            // which is moved between the two reads appears in at least one of them.
             let latest = context.store.read(&key, Consistency::Strong, Urgency::Normal).await?;
             let mut history = context.store.read_history(&key, Consistency::Strong).await?;
+
             if let StoredItem::Record(record) = latest
                 && record.is_released()
+                && let Some(term) = PastTerm::of(&record)
             {
-                PastTerm::of(&record).into_iter().for_each(|term| _ = history.add(term));
+                _ = history.add(term);
             }
             Ok(history.into_terms())
         };
@@ -75,7 +80,7 @@ impl LockClient {
     ///
     /// No request is in flight between items. Dropping the stream drops the page that is being read.
     pub fn list(&self) -> impl Stream<Item = Result<LockRecord, Error>> + Send + Unpin + use<> {
-        self.pages(None)
+        self.list_records(None)
     }
 
     /// All locks with this partition key, in the order of their sort keys. As [`list`](Self::list), but with a Query.
@@ -88,30 +93,31 @@ impl LockClient {
         &self,
         partition: P,
     ) -> impl Stream<Item = Result<LockRecord, Error>> + Send + Unpin + use<P> {
-        self.pages(Some(partition.into()))
+        self.list_records(Some(partition.into()))
     }
 
-    fn pages(&self, partition: Option<String>) -> impl Stream<Item = Result<LockRecord, Error>> + Send + Unpin + use<> {
-        // The state is the start of the next page: `Some(None)` at the beginning of the table, `None` past its end.
+    /// The records of `partition`, or of the whole table, read one page at a time.
+    fn list_records(
+        &self,
+        partition: Option<String>,
+    ) -> impl Stream<Item = Result<LockRecord, Error>> + Send + Unpin + use<> {
         let locks = self.clone();
-        let pages = futures::stream::unfold(Some(None), move |next| {
-            let (locks, partition) = (locks.clone(), partition.clone());
+        let pages = stream::unfold(PageCursor::Start, move |cursor| {
+            let locks = locks.clone();
+            let partition = partition.clone();
             async move {
-                let start = next?;
-                let page = locks.keeper.call(|context| async move {
-                    partition.as_deref().map_or(Ok(()), check_partition)?;
-                    let page = context.store.page(partition.as_deref(), start).await?;
-                    let records = page.found.into_iter().map(|(key, found)| context.existing_record(&key, found));
-                    Ok((records.collect(), page.next))
-                });
-                let (items, next): (Vec<_>, _) = match page.await {
-                    Ok((items, next)) => (items, next.map(Some)),
-                    Err(error) => (vec![Err(error)], None),
+                let start = match cursor {
+                    PageCursor::Start => None,
+                    PageCursor::After(last_key) => Some(last_key),
+                    PageCursor::End => return None,
                 };
-                Some((futures::stream::iter(items), next))
+
+                let page = locks.keeper.call(|context| read_page(context, partition, start)).await;
+                let (records, cursor) = page.unwrap_or_else(|error| (vec![Err(error)], PageCursor::End));
+                Some((stream::iter(records), cursor))
             }
         });
-        Box::pin(futures::StreamExt::flatten(pages))
+        Box::pin(pages.flatten())
     }
 
     /// Whether this client holds the lock on `key` at this moment. Sends nothing.
@@ -120,7 +126,8 @@ impl LockClient {
     ///
     /// [`ErrorKind::InvalidInput`] for an invalid key.
     pub fn has_lock(&self, key: impl Into<Key>) -> Result<bool, Error> {
-        Ok(self.context().held.holds(&self.key(key.into())?))
+        let key = self.key(key.into())?;
+        Ok(self.context().held.holds(&key))
     }
 
     /// Releases the lock that this client holds on `key`, as [`Lock::release`](crate::Lock::release) does, and ends all
@@ -137,8 +144,10 @@ impl LockClient {
     ///
     /// After the first poll, the release continues even if the future is dropped.
     pub async fn release(&self, key: impl Into<Key>) -> Result<Option<ReleaseOutcome>, Error> {
-        let Some(lock) = self.context().held.reenter(&self.key(key.into())?) else { return Ok(None) };
+        let key = self.key(key.into())?;
+        let Some(lock) = self.context().held.reenter(&key) else { return Ok(None) };
         lock.control.resign(EndReason::Resigned);
+
         let state = Arc::clone(&lock.state);
         drop(lock);
         Ok(Some(state.outcome().await))
@@ -176,7 +185,8 @@ impl LockClient {
     ///
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn force_release(&self, key: impl Into<Key>) -> Result<Option<LockRecord>, Error> {
-        self.end_term(self.key(key.into())?, None).await
+        let key = self.key(key.into())?;
+        self.end_term(key, None).await
     }
 
     /// As [`force_release`](Self::force_release), but only for the term that `seen` shows. A later term is left alone,
@@ -193,34 +203,40 @@ impl LockClient {
     ///
     /// As [`force_release`](Self::force_release).
     pub async fn force_release_term(&self, seen: &LockRecord) -> Result<Option<LockRecord>, Error> {
-        self.end_term(self.key(seen.key().clone())?, Some(term_of(seen))).await
+        let key = self.key(seen.key().clone())?;
+        self.end_term(key, Some(TermIdentity::of(seen))).await
     }
 
-    /// Releases this term, or else the first one that a read shows.
-    async fn end_term(&self, key: Key, mut term: Option<Term>) -> Result<Option<LockRecord>, Error> {
+    /// Releases the term `target` by force. Without a `target`, releases the term that the first read shows.
+    async fn end_term(&self, key: Key, mut target: Option<TermIdentity>) -> Result<Option<LockRecord>, Error> {
         let mut tries = self.tries(OPERATOR_PATIENCE);
         loop {
             let Some(record) = tries.send(|| self.get(key.clone())).await? else { return Ok(None) };
             refuse_newer(&record)?;
-            // An unanswered attempt may have released the lock, and the next holder must keep it.
-            let is_next = *term.get_or_insert_with(|| term_of(&record)) != term_of(&record);
-            if record.is_released() || is_next {
+
+            // An earlier attempt whose response was lost may have released the lock. The next holder must then keep it.
+            let target = target.get_or_insert_with(|| TermIdentity::of(&record));
+            let is_later_term = *target != TermIdentity::of(&record);
+            if record.is_released() || is_later_term {
                 return Ok(Some(record));
             }
-            if let Some(released) = tries.send(|| self.release_seen(record.clone())).await? {
-                return Ok(Some(released));
+
+            let released = tries.send(|| self.release_if_unchanged(record.clone())).await?;
+            if released.is_some() {
+                return Ok(released);
             }
+
             let message = format!("{key} was renewed each time before it could be released: try again");
             tries.back_off(Error::new(ErrorKind::Held, message)).await?;
         }
     }
 
-    /// Marks a record released. `None` if it has changed since it was read.
-    async fn release_seen(&self, seen: LockRecord) -> Result<Option<LockRecord>, Error> {
+    /// Marks the record `seen` as released. Returns `None` if the record has changed since it was read.
+    async fn release_if_unchanged(&self, seen: LockRecord) -> Result<Option<LockRecord>, Error> {
         let release = |context: Arc<Context>| async move {
             let (sent, version) = context.new_version()?;
             match context.store.force_release(&seen, &version).await? {
-                Written::Applied(now) => context.written(seen.key(), sent, now).map(Some),
+                Written::Applied(item) => context.record_after_write(seen.key(), sent, item).map(Some),
                 Written::Refused(_) => Ok(None),
             }
         };
@@ -235,8 +251,8 @@ impl LockClient {
     ///
     /// A client that still holds the lock loses it at its next heartbeat. The next fencing token will be above the one
     /// in the record, and above all that this client has seen. **You guarantee that no higher one was ever given out.**
-    /// Where the token can't be read or is absurd, confirm that with [`Repair::above`]. If third-party clients have
-    /// written the record, use [`FencingTokens::FenceRecord`](crate::FencingTokens::FenceRecord) or another key.
+    /// If the fencing token can't be read or is out of range, confirm that with [`Repair::above`]. If third-party clients
+    /// have written the record, use [`FencingTokens::FenceRecord`](crate::FencingTokens::FenceRecord) or another key.
     ///
     /// # Errors
     ///
@@ -270,31 +286,74 @@ impl LockClient {
     /// As [`force_release`](Self::force_release).
     pub async fn retire(&self, key: impl Into<Key>) -> Result<LockRecord, Error> {
         let key = self.key(key.into())?;
-        let retire = |context: Arc<Context>, key: Key| async move {
-            let record = context.read_record(&key).await?.ok_or_else(|| no_record(&key))?;
-            refuse_newer(&record)?;
-            if record.is_of_shards() {
-                let message = format!("{key} is the map or a checkpoint of a group of shards, which would lose it");
-                return Err(Error::new(ErrorKind::InvalidInput, message));
-            }
-            let held =
-                || Error::new(ErrorKind::Held, format!("{key} is not released: release it before it is retired"));
-            if !record.is_released() {
-                return Err(held());
-            }
-            let (sent, version) = context.new_version()?;
-            match context.store.retire(&record, &version).await? {
-                Written::Applied(now) => context.written(&key, sent, now),
-                Written::Refused(_) => Err(held()),
-            }
-        };
-        self.tries(OPERATOR_PATIENCE).send(|| self.keeper.call(|context| retire(context, key.clone()))).await
+        let mut tries = self.tries(OPERATOR_PATIENCE);
+        tries.send(|| self.keeper.call(|context| retire_record(context, key.clone()))).await
     }
 }
 
-/// Identifies a term: its owner, fencing token and beginning stay the same while one client holds the lock.
-type Term = (String, Option<u64>, Option<String>);
+/// One try of [`LockClient::retire`].
+async fn retire_record(context: Arc<Context>, key: Key) -> Result<LockRecord, Error> {
+    let not_released =
+        || Error::new(ErrorKind::Held, format!("{key} is not released: release it before it is retired"));
 
-fn term_of(record: &LockRecord) -> Term {
-    (record.owner().to_owned(), record.fencing_token(), record.acquired_at().map(str::to_owned))
+    let record = context.read_record(&key).await?.ok_or_else(|| no_record(&key))?;
+    refuse_newer(&record)?;
+    if record.is_of_shards() {
+        let message = format!("{key} is the map or a checkpoint of a group of shards, which would lose it");
+        return Err(Error::new(ErrorKind::InvalidInput, message));
+    }
+    if !record.is_released() {
+        return Err(not_released());
+    }
+
+    let (sent, version) = context.new_version()?;
+    match context.store.retire(&record, &version).await? {
+        Written::Applied(item) => context.record_after_write(&key, sent, item),
+        Written::Refused(_) => Err(not_released()),
+    }
+}
+
+/// The key of the last item of a page, which DynamoDB calls `LastEvaluatedKey`.
+type LastKey = HashMap<String, AttributeValue>;
+
+/// Where the next page of a listing begins.
+enum PageCursor {
+    Start,
+    After(LastKey),
+    /// The last page was read, or a page could not be read.
+    End,
+}
+
+/// Reads the page after the key `start`. Returns its records, with an error in place of each malformed record.
+async fn read_page(
+    context: Arc<Context>,
+    partition: Option<String>,
+    start: Option<LastKey>,
+) -> Result<(Vec<Result<LockRecord, Error>>, PageCursor), Error> {
+    if let Some(partition) = &partition {
+        check_partition(partition)?;
+    }
+
+    let page = context.store.page(partition.as_deref(), start).await?;
+    let records = page.found.into_iter().map(|(key, found)| context.existing_record(&key, found)).collect();
+    let cursor = page.next.map_or(PageCursor::End, PageCursor::After);
+    Ok((records, cursor))
+}
+
+/// The fields of a record that identify a term, because they stay the same while one client holds the lock.
+#[derive(PartialEq)]
+struct TermIdentity {
+    owner: String,
+    fencing_token: Option<u64>,
+    acquired_at: Option<String>,
+}
+
+impl TermIdentity {
+    fn of(record: &LockRecord) -> Self {
+        Self {
+            owner: record.owner().to_owned(),
+            fencing_token: record.fencing_token(),
+            acquired_at: record.acquired_at().map(str::to_owned),
+        }
+    }
 }

@@ -11,7 +11,7 @@ use crate::lease::{Context, no_randomness};
 use crate::protocol::{Consistency, Urgency, Version};
 use crate::store::{Content, Key, TextRecord, TextWrite, Versioned};
 
-/// The record under a key, with a `T` as its text.
+/// The record under one key, whose text is an encoded `T`.
 ///
 /// The keeper only sends the requests. The caller encodes and decodes, so that a large text delays no heartbeat (R10).
 #[derive(Debug, Clone)]
@@ -26,9 +26,10 @@ impl<T: Content + Send> Document<T> {
         Self { locks: locks.clone(), key, content: PhantomData }
     }
 
-    /// `None` if there is no record.
+    /// Reads and decodes the record. Returns `None` if there is no record.
     pub(crate) async fn read(&self, consistency: Consistency) -> Result<Option<Versioned<T>>, Error> {
-        self.decode(self.read_text(consistency).await?)
+        let record = self.read_text(consistency).await?;
+        self.decode(record)
     }
 
     /// Reads the record without decoding it, so that a damaged one can be replaced.
@@ -38,14 +39,18 @@ impl<T: Content + Send> Document<T> {
         self.locks.call(read).await
     }
 
-    /// Replaces the version that was read, and no other. `Err` inside has what another write has left.
+    /// Writes `content` if the record still has the version `known`, which is `None` for a record that did not exist.
+    ///
+    /// The inner `Err` means that the write was refused. It holds the record that another writer has stored, if any.
     pub(crate) async fn replace(
         &self,
         known: Option<Version>,
         mut content: T,
     ) -> Result<Result<Versioned<T>, Option<Versioned<T>>>, Error> {
-        let (key, text) = (self.key.clone(), content.text(&self.key)?);
+        let key = self.key.clone();
+        let text = content.text(&self.key)?;
         content.set_size(text.len());
+
         let write = |context: Arc<Context>| async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
             let owner = &context.settings.owner;
@@ -53,9 +58,10 @@ impl<T: Content + Send> Document<T> {
             let written = context.store.write_text(&key, T::KIND, &write, Urgency::Normal).await?;
             Ok(written.map(|()| version))
         };
+
         match self.locks.call(write).await? {
             Ok(version) => Ok(Ok(Versioned { version, content })),
-            Err(other) => self.decode(other).map(Err),
+            Err(current) => self.decode(current).map(Err),
         }
     }
 
@@ -68,7 +74,7 @@ impl<T: Content + Send> Document<T> {
         written.and(read.map(drop))
     }
 
-    /// The error of a caller whose writes were refused until it had no time left.
+    /// The error for a caller that has run out of time, because another writer changed the record before each of its writes.
     pub(crate) fn lost_race(&self) -> Error {
         Error::new(ErrorKind::Unavailable, format!("the record {} changed before each write: retry", self.key))
     }
@@ -78,7 +84,7 @@ impl<T: Content + Send> Document<T> {
     }
 }
 
-/// The format of a text in JSON: its field `format`, which all formats have.
+/// Reads only the field `format` of a JSON text. Every format has that field, so this also works for unknown formats.
 pub(crate) fn json_format(text: &str) -> Result<u64, String> {
     #[derive(Deserialize)]
     struct Header {

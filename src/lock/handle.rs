@@ -34,7 +34,7 @@ use crate::work::LOCK_ENDED;
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
     lease: Arc<HeldLease>,
-    /// Keeps the keeper running that renews the lock.
+    /// The keeper renews the lock. This reference keeps it running after the `LockClient` has been dropped.
     keeper: Arc<Keeper>,
 }
 
@@ -93,7 +93,7 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::FencingUnavailable`] where tokens are not guaranteed to rise: see [`FencingTokens`].
+    /// [`ErrorKind::FencingUnavailable`] where fencing tokens are not guaranteed to rise: see [`FencingTokens`].
     pub fn fencing_token(&self) -> Result<u64, Error> {
         let format = self.content().format.unwrap_or(LeaseFormat::GoDuration);
         match obstacle(self.settings().fencing, format, self.lease.token_trusted) {
@@ -108,8 +108,13 @@ impl Lock {
     ///
     /// As [`fencing_token`](Self::fencing_token).
     pub fn fence(&self) -> Result<Fence, Error> {
-        let (token, has_record) = (self.fencing_token()?, self.settings().fencing == FencingTokens::FenceRecord);
-        Ok(Fence::new(token, has_record.then(|| self.keeper.context().store.fence_check(self.key(), token))))
+        let fencing_token = self.fencing_token()?;
+        let record_check = if self.settings().fencing == FencingTokens::FenceRecord {
+            Some(self.keeper.context().store.fence_check(self.key(), fencing_token))
+        } else {
+            None
+        };
+        Ok(Fence::new(fencing_token, record_check))
     }
 
     /// The record's data as this holder knows it: the value at the acquisition, or the one that a successful heartbeat
@@ -198,11 +203,12 @@ impl Lock {
         F: FnOnce(&Self) -> T + Send + 'static,
         T: Send + 'static,
     {
-        let lent = Arc::new((Self::new(Arc::new(self.lease.lend()), &self.keeper), WorkGuard::new(self.state())));
-        guard_blocking(lent, |lent, time| lent.0.ensure(time), self.cancelled(), |lent| work(&lent.0)).await
+        let lock = Self::new(Arc::new(self.lease.lend()), &self.keeper);
+        let lent = Arc::new(LentLock { lock, _work_guard: WorkGuard::new(self.state()) });
+        guard_blocking(lent, |lent, time| lent.lock.ensure(time), self.cancelled(), |lent| work(&lent.lock)).await
     }
 
-    /// The error of everything that needs the lock, once it is ending.
+    /// The error for a call that needs the lock, after the lock has begun to end.
     pub(super) fn ended(&self) -> Error {
         let reason = self.state().why_ending();
         Error::new(ErrorKind::NotHeld, format!("lock {} {LOCK_ENDED} ({reason}): acquire it again", self.key()))
@@ -242,19 +248,28 @@ impl Lock {
     ///
     /// After the first poll, the heartbeat continues even if the future is dropped.
     pub async fn extend(&self, validity: Duration) -> Result<(), Error> {
-        let (state, began) = (self.state(), self.state().clock().now());
-        if state.lasts(validity) && state.promise(validity).is_ok() {
-            return Ok(());
+        let state = self.state();
+        let began = state.clock().now();
+        if state.lasts(validity) {
+            let promised = state.promise(validity);
+            if promised.is_ok() {
+                return Ok(());
+            }
         }
-        // A lock that is ending is released when its work has ended, however long its lease is.
+
+        // A heartbeat can't extend a lock that is ending, because that lock is released as soon as its work has ended.
         self.ensure(Duration::ZERO)?;
-        let lease = self.settings().timing.lease_for(validity);
-        let change = match self.timing_with(lease) {
-            // It would be too short for the heartbeat period. So the present lease is longer, and a heartbeat is enough.
-            Err(_) if lease < self.settings().timing.lease() => None,
-            timing => Some(LeaseChange::AtLeast(timing?)),
+
+        let needed_lease = self.settings().timing.lease_for(validity);
+        let lease_change = match self.timing_with(needed_lease) {
+            Ok(timing) => Some(LeaseChange::AtLeast(timing)),
+            // The needed lease is too short for the heartbeat period. So the current lease is longer than needed, and a
+            // heartbeat without a change is enough.
+            Err(_) if needed_lease < self.settings().timing.lease() => None,
+            Err(error) => return Err(error),
         };
-        self.send_heartbeat(None, change).await?;
+        self.send_heartbeat(None, lease_change).await?;
+
         self.ensure(Duration::ZERO)?;
         state.keep_until(began.after(validity)).map_err(|_| self.ended())
     }
@@ -291,11 +306,12 @@ impl Lock {
     }
 
     async fn send_heartbeat(&self, data: Option<DataChange>, lease: Option<LeaseChange>) -> Result<(), Error> {
-        let (waiter, result) = oneshot::channel();
-        if !self.lease.control.request_heartbeat(data, lease, Some(waiter)) {
+        let (waiter, reply) = oneshot::channel();
+        let is_requested = self.lease.control.request_heartbeat(data, lease, Some(waiter));
+        if !is_requested {
             return Err(not_held());
         }
-        result.await.unwrap_or_else(|_| Err(not_held()))
+        reply.await.unwrap_or_else(|_| Err(not_held()))
     }
 
     /// Releases the lock and waits for the outcome, at most until the lease is over.
@@ -322,6 +338,7 @@ impl Lock {
         self.lease.control.resign(reason);
     }
 
+    /// Requests a heartbeat that replaces the record's data, or deletes it for `None`. Does not wait for the heartbeat.
     pub(crate) fn set_data(&self, data: Option<Vec<u8>>) {
         let data = data.map_or(DataChange::Clear, DataChange::Set);
         self.lease.control.request_heartbeat(Some(data), None, None);
@@ -339,6 +356,13 @@ impl std::fmt::Debug for Lock {
             .field("remaining", &self.remaining())
             .finish_non_exhaustive()
     }
+}
+
+/// The handle that blocking work gets. The thread of that work may outlive the caller's own handle.
+struct LentLock {
+    lock: Lock,
+    /// Delays the release of the lock until the blocking work has ended (I5).
+    _work_guard: WorkGuard,
 }
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -371,7 +395,9 @@ impl<'a> IntoFuture for Heartbeat<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.data.as_ref().map_or(Ok(()), check_data)?;
+            if let Some(data) = &self.data {
+                check_data(data)?;
+            }
             self.lock.send_heartbeat(self.data, None).await
         })
     }
@@ -400,7 +426,7 @@ impl Release {
     }
 
     /// Deletes the record instead of marking it released. Only with [`FencingTokens::Disabled`], because a deleted
-    /// record forgets its token.
+    /// record loses its fencing token.
     pub fn delete(mut self) -> Self {
         self.delete = true;
         self
@@ -423,17 +449,28 @@ impl IntoFuture for Release {
             self.check()?;
             let Self { lock, data, delete } = self;
             let Lock { lease, keeper: _keeper } = lock;
-            // If several handles are released at the same time, exactly one of them is the last.
+
+            // Only the last handle of a reentrant lock releases it. If several handles are released concurrently,
+            // `into_inner` succeeds for exactly one of them.
             let Some(lease) = Arc::into_inner(lease) else { return Ok(ReleaseOutcome::StillHeld) };
-            let changes = delete || data != DataChange::Keep;
-            let late = lease.control.release(data, delete);
+
+            let has_changes = delete || data != DataChange::Keep;
+            let release_after_expiry = lease.control.release(data, delete);
             let outcome = lease.state.outcome().await;
-            if outcome == ReleaseOutcome::Expired && late.await == Ok(true) {
-                return Ok(ReleaseOutcome::Released);
+
+            if outcome == ReleaseOutcome::Expired {
+                let was_released = release_after_expiry.await == Ok(true);
+                if was_released {
+                    return Ok(ReleaseOutcome::Released);
+                }
             }
-            // The client may have released the lock before, without the changes: in a shutdown, or by its key.
-            let unchanged = changes && !lease.state.release_changed();
-            Ok(if unchanged && outcome == ReleaseOutcome::Released { ReleaseOutcome::AlreadyGone } else { outcome })
+
+            // A shutdown or `LockClient::release` may have released the lock earlier, without the requested changes.
+            let were_changes_lost = has_changes && !lease.state.release_changed();
+            if were_changes_lost && outcome == ReleaseOutcome::Released {
+                return Ok(ReleaseOutcome::AlreadyGone);
+            }
+            Ok(outcome)
         })
     }
 }
@@ -442,12 +479,12 @@ impl Lock {
     /// Writes the fencing token of this acquisition into the fence record again if it was lost there. Returns `false`
     /// if the fence record still has it.
     ///
-    /// The fence record loses the token if it is deleted, or restored from a backup. Every check of the token then
-    /// fails.
+    /// The fence record loses the fencing token if it is deleted, or restored from a backup. Every check of the fencing
+    /// token then fails.
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::NotHeld`] if the lock is no longer held, or if the fence record has a larger token.
+    /// - [`ErrorKind::NotHeld`] if the lock is no longer held, or if the fence record has a larger fencing token.
     /// - [`ErrorKind::FencingUnavailable`] without [`FencingTokens::FenceRecord`].
     /// - [`ErrorKind::Held`] if the fence record changed meanwhile.
     /// - Otherwise the error of the request.
@@ -459,36 +496,40 @@ impl Lock {
         if self.settings().fencing != FencingTokens::FenceRecord {
             return Err(no_tokens("there is no fence record; set fencing_tokens(FencingTokens::FenceRecord)"));
         }
+
         let keeper = &self.keeper;
-        let (token, mut tries) = (self.state().token(), Tries::within(keeper, OPERATOR_PATIENCE));
+        let fencing_token = self.state().token();
+        let mut tries = Tries::within(keeper, OPERATOR_PATIENCE);
+
         let read = |context: Arc<Context>| {
             let key = self.key().clone();
             async move { context.store.sealed_token(&key).await }
         };
-        let seen = match tries.send(|| keeper.call(read)).await? {
-            Some(sealed) if sealed == token => return Ok(false),
-            Some(sealed) if sealed > token => {
-                let message = format!("the fence record has the number {sealed}, this term {token}: stop acting on it");
+        let seen = tries.send(|| keeper.call(read)).await?;
+        match seen {
+            Some(sealed) if sealed == fencing_token => return Ok(false),
+            Some(sealed) if sealed > fencing_token => {
+                let message =
+                    format!("the fence record has the number {sealed}, this term {fencing_token}: stop acting on it");
                 return Err(Error::new(ErrorKind::NotHeld, message));
             }
-            seen => seen,
-        };
-        // R6: the seal is safe only if a write of this lease succeeds that is sent after the read. Then the token that
-        // was read is older than every later term.
+            _ => {}
+        }
+
+        // R6: the seal is safe only after a write of this lease that was sent after the read has succeeded. That write
+        // proves that no later term had begun at the time of the read. So `seen`, which the seal replaces, is not the
+        // fencing token of a later term.
         self.heartbeat().await?;
-        // One version for all tries, so that a repeated seal recognises one that was applied.
+
+        // All tries use the same version, so that a repeated seal can recognise that an earlier try was applied.
         let version = keeper.context().random.version().ok_or_else(no_randomness)?;
         let seal = |context: Arc<Context>| {
-            let (key, version) = (self.key().clone(), version.clone());
+            let key = self.key().clone();
+            let version = version.clone();
             async move {
                 let lease_format = context.lease_format(&key);
-                let seal = Seal {
-                    fencing_token: token,
-                    seen,
-                    version: &version,
-                    owner: &context.settings.owner,
-                    lease_format,
-                };
+                let owner = &context.settings.owner;
+                let seal = Seal { fencing_token, seen, version: &version, owner, lease_format };
                 match context.store.seal(Urgency::Normal, &key, &seal).await? {
                     SealOutcome::Done => Ok(true),
                     SealOutcome::Found(_) | SealOutcome::Unknown => {

@@ -1,4 +1,5 @@
-//! What operators can ask of an election, from any machine (R15): a handoff, a certain next leader, or a pause.
+//! What operators can ask of an election, from any machine (R15): a handoff, a transfer to a named candidate, or
+//! a pause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +13,10 @@ use crate::protocol::{Instruction, MOST_PAUSE, SentAt};
 use crate::store::{Instruct, Key, LockRecord, Written, check_instruction};
 
 /// How often the record is read while an operator waits.
-const READ_EVERY: Duration = Duration::from_millis(250);
-/// A term usually ends within this time after a request: three heartbeats and the drain of five seconds.
-const WAIT: Duration = Duration::from_secs(30);
+const READ_INTERVAL: Duration = Duration::from_millis(250);
+/// How long an operator waits for the next leader by default. After a request to step down, a term usually ends within
+/// three heartbeats plus the drain timeout of five seconds, which is less than this.
+const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 
 /// Lets an operator move leadership, and pause or resume elections; see [`LockClient::operator`].
 ///
@@ -41,7 +43,16 @@ pub struct Operator {
     locks: LockClient,
     instruction: Instruction,
     wait: Duration,
+    /// The fencing token that was passed to [`only_term`](Self::only_term).
     term: Option<u64>,
+}
+
+/// The outcome of writing an instruction.
+enum WriteOutcome {
+    /// The record, with the instruction in it.
+    Applied(LockRecord),
+    /// The record that did not satisfy the write's condition.
+    Refused(LockRecord),
 }
 
 /// The outcome of a request to hand off, resign or transfer.
@@ -64,7 +75,7 @@ impl LockClient {
     /// Returns an operator named `by`. The name appears in the record and in the leader's log.
     pub fn operator(&self, by: impl Into<String>) -> Operator {
         let instruction = Instruction { by: by.into(), ..Instruction::default() };
-        Operator { locks: self.clone(), instruction, wait: WAIT, term: None }
+        Operator { locks: self.clone(), instruction, wait: DEFAULT_WAIT, term: None }
     }
 }
 
@@ -107,7 +118,7 @@ impl Operator {
     ///
     /// Dropping the future ends the wait. The leader may have been asked.
     pub async fn hand_off(&self, name: impl Into<Key>) -> Result<Handoff, Error> {
-        self.step_down(name.into(), false).await
+        self.step_down(name.into(), Instruction { at_once: false, ..self.instruction.clone() }).await
     }
 
     /// Like [`hand_off`](Self::hand_off), but without an announcement: the work must stop as soon as the leader sees
@@ -121,10 +132,10 @@ impl Operator {
     ///
     /// As [`hand_off`](Self::hand_off).
     pub async fn resign(&self, name: impl Into<Key>) -> Result<Handoff, Error> {
-        self.step_down(name.into(), true).await
+        self.step_down(name.into(), Instruction { at_once: true, ..self.instruction.clone() }).await
     }
 
-    /// Makes a certain candidate the next leader. `to` is its [owner name](LockClient::owner) or its
+    /// Makes the named candidate the next leader. `to` is its [owner name](LockClient::owner) or its
     /// [candidate name](crate::ElectorBuilder::candidate_name), by default the name of its host.
     ///
     /// The candidate is nominated. If it is ready to lead, it accepts, and the leader hands off to it. If it does not
@@ -140,28 +151,30 @@ impl Operator {
     ///
     /// Dropping the future ends the wait. The candidate may still accept until the next term begins.
     pub async fn transfer(&self, name: impl Into<Key>, to: impl Into<String>) -> Result<Handoff, Error> {
-        let (key, to) = (self.locks.key(name.into())?, to.into());
-        let nomination = self.identified(Instruction { candidate: Some(to.clone()), ..self.instruction.clone() })?;
+        let key = self.locks.key(name.into())?;
+        let to = to.into();
+        let nomination =
+            self.with_id_and_time(Instruction { candidate: Some(to.clone()), ..self.instruction.clone() })?;
+
         let tries = &mut self.tries();
-        let (record, token) = self.leader(tries, &key).await?;
+        let (record, fencing_token) = self.read_current_term(tries, &key).await?;
         if record.owner() == to || record.candidate_name() == Some(&*to) {
             return Ok(Handoff::Done(record));
         }
-        let record = self.nominate(tries, &key, record, token, &nomination).await?;
-        match self.accepted(&key, record, &nomination).await? {
-            Some(owner) => Ok(match self.next_term(&key, token, None).await? {
-                Handoff::Done(record) if record.owner() != owner => Handoff::Overtaken(record),
-                other => other,
-            }),
-            None => {
-                let timing = self.locks.timing();
-                Err(refused(format!(
-                    "{to} did not accept the leadership of {key} in time, so the leader is unchanged: is {to} \
-                     running, ready and not paused, and is that its name or that of its host? Candidates read at \
-                     least every {:?}",
-                    timing.poll().max(timing.heartbeat())
-                )))
-            }
+
+        let record = self.nominate(tries, &key, record, fencing_token, &nomination).await?;
+        let Some(successor) = self.wait_for_acceptance(&key, record, &nomination).await? else {
+            let timing = self.locks.timing();
+            return Err(refused(format!(
+                "{to} did not accept the leadership of {key} in time, so the leader is unchanged: is {to} running, \
+                 ready and not paused, and is that its name or that of its host? Candidates read at least every {:?}",
+                timing.poll().max(timing.heartbeat())
+            )));
+        };
+
+        match self.wait_for_next_term(&key, fencing_token, None).await? {
+            Handoff::Done(record) if record.owner() != successor => Ok(Handoff::Overtaken(record)),
+            handoff => Ok(handoff),
         }
     }
 
@@ -213,10 +226,12 @@ impl Operator {
         loop {
             let record = self.read(tries, &key).await?;
             let Some(pause) = record.pause().map(|pause| pause.id.clone()) else { return Ok(record) };
-            if let Ok(record) = self.write(tries, &key, &Instruct::Resume { pause }).await? {
+
+            let outcome = self.write(tries, &key, &Instruct::Resume { pause }).await?;
+            if let WriteOutcome::Applied(record) = outcome {
                 return Ok(record);
             }
-            tries.back_off(busy(&key)).await?;
+            tries.back_off(record_kept_changing(&key)).await?;
         }
     }
 
@@ -224,8 +239,8 @@ impl Operator {
         self.locks.tries(OPERATOR_PATIENCE)
     }
 
-    /// The instruction with an id and the present time.
-    fn identified(&self, instruction: Instruction) -> Result<Instruction, Error> {
+    /// Validates `instruction`, and gives it a random id and the current wall-clock time.
+    fn with_id_and_time(&self, instruction: Instruction) -> Result<Instruction, Error> {
         check_instruction(&instruction)?;
         let context = self.locks.context();
         let id = context.background_random.version().ok_or_else(no_randomness)?;
@@ -238,179 +253,216 @@ impl Operator {
         Ok(record)
     }
 
-    /// The record while somebody leads who can be asked, and the token of that term.
-    async fn leader(&self, tries: &mut Tries<'_>, key: &Key) -> Result<(LockRecord, u64), Error> {
+    /// Returns the record and the fencing token of the current term. Fails if there is no leader that follows
+    /// instructions, or if the term is not the one that [`only_term`](Self::only_term) names.
+    async fn read_current_term(&self, tries: &mut Tries<'_>, key: &Key) -> Result<(LockRecord, u64), Error> {
         let record = self.read(tries, key).await?;
         if record.is_released() {
-            let why = record.pause().map_or_else(
-                || "its last term has ended".to_owned(),
-                |pause| format!("{} has paused the election, so resume it first", pause.by),
-            );
+            let why = match record.pause() {
+                Some(pause) => format!("{} has paused the election, so resume it first", pause.by),
+                None => "its last term has ended".to_owned(),
+            };
             return Err(Error::new(ErrorKind::NotHeld, format!("nobody leads {key}: {why}")));
         }
-        match record.fencing_token().filter(|_| record.candidate_name().is_some()) {
-            Some(token) if self.term.is_some_and(|term| term != token) => Err(refused(format!(
-                "that term of {key} is over: {} leads with the fencing token {token}, and stays",
-                record.owner()
-            ))),
-            Some(token) => Ok((record, token)),
-            None => Err(refused(format!(
+
+        // Only the leader of an election writes a candidate name.
+        let (Some(fencing_token), Some(_)) = (record.fencing_token(), record.candidate_name()) else {
+            return Err(refused(format!(
                 "{} holds {key} as a plain lock, and ignores requests: let its work finish, or stop that process",
                 record.owner()
-            ))),
+            )));
+        };
+
+        if self.term.is_some_and(|term| term != fencing_token) {
+            return Err(refused(format!(
+                "that term of {key} is over: {} leads with the fencing token {fencing_token}, and stays",
+                record.owner()
+            )));
         }
+        Ok((record, fencing_token))
     }
 
-    /// Writes an instruction. Returns the record with it, or the one that did not satisfy its condition.
+    /// Writes an instruction, and retries while DynamoDB throttles it.
     ///
-    /// It may be repeated, because its condition lets a second copy change nothing (R15).
-    async fn write(
-        &self,
-        tries: &mut Tries<'_>,
-        key: &Key,
-        instruct: &Instruct,
-    ) -> Result<Result<LockRecord, LockRecord>, Error> {
+    /// A retry is safe, because the write's condition ensures that a second copy changes nothing (R15).
+    async fn write(&self, tries: &mut Tries<'_>, key: &Key, instruct: &Instruct) -> Result<WriteOutcome, Error> {
         tries.send(|| self.write_once(key, instruct.clone())).await
     }
 
-    async fn write_once(&self, key: &Key, instruct: Instruct) -> Result<Result<LockRecord, LockRecord>, Error> {
+    async fn write_once(&self, key: &Key, instruct: Instruct) -> Result<WriteOutcome, Error> {
         let key = key.clone();
         let write = |context: Arc<Context>| async move {
             let sent = SentAt(context.clock.now());
-            Ok(match context.store.instruct(&key, &instruct).await? {
-                Written::Applied(now) => Ok(context.written(&key, sent, now)?),
-                Written::Refused(found) => Err(context.written(&key, sent, Some(found))?),
-            })
+            match context.store.instruct(&key, &instruct).await? {
+                Written::Applied(item) => context.record_after_write(&key, sent, item).map(WriteOutcome::Applied),
+                Written::Refused(item) => context.record_after_write(&key, sent, Some(item)).map(WriteOutcome::Refused),
+            }
         };
         self.locks.keeper.call(write).await
     }
 
-    async fn step_down(&self, key: Key, at_once: bool) -> Result<Handoff, Error> {
+    /// Asks the current leader to step down, and waits for the next term.
+    async fn step_down(&self, key: Key, request: Instruction) -> Result<Handoff, Error> {
         let key = self.locks.key(key)?;
-        let request = self.identified(Instruction { at_once, ..self.instruction.clone() })?;
+        let request = self.with_id_and_time(request)?;
+
         let tries = &mut self.tries();
-        let (record, token) = self.leader(tries, &key).await?;
-        let ask = Instruct::StepDown { fencing_token: token, request };
-        self.ask(tries, &key, &record, &ask).await?;
-        self.next_term(&key, token, Some(ask)).await
+        let (record, fencing_token) = self.read_current_term(tries, &key).await?;
+        let step_down = Instruct::StepDown { fencing_token, request };
+        self.request_step_down(tries, &key, &record, &step_down).await?;
+
+        self.wait_for_next_term(&key, fencing_token, Some(step_down)).await
     }
 
-    /// Asks the leader to step down. One that was asked before is about to do so.
-    async fn ask(&self, tries: &mut Tries<'_>, key: &Key, record: &LockRecord, ask: &Instruct) -> Result<(), Error> {
+    /// Writes the request `step_down`, unless `record` shows that the leader has already stepped down or been asked to.
+    async fn request_step_down(
+        &self,
+        tries: &mut Tries<'_>,
+        key: &Key,
+        record: &LockRecord,
+        step_down: &Instruct,
+    ) -> Result<(), Error> {
         if !record.is_released() && record.step_down_request().is_none() {
-            // If this is refused, the term has ended meanwhile, or another operator was faster.
-            let _ = self.write(tries, key, ask).await?;
+            // A refusal is no error: it means that the term has ended meanwhile, or that another operator asked first.
+            let _ = self.write(tries, key, step_down).await?;
         }
         Ok(())
     }
 
-    /// Waits until another term has begun than that of this token. `ask`: the request that ends this one.
-    async fn next_term(&self, key: &Key, token: u64, ask: Option<Instruct>) -> Result<Handoff, Error> {
+    /// Waits until the term with `fencing_token` has been followed by another term. Meanwhile, writes the request
+    /// `step_down` again whenever it is missing from the record.
+    async fn wait_for_next_term(
+        &self,
+        key: &Key,
+        fencing_token: u64,
+        step_down: Option<Instruct>,
+    ) -> Result<Handoff, Error> {
         let clock = self.locks.context().clock;
-        let until = clock.now().after(self.wait);
+        let deadline = clock.now().after(self.wait);
         loop {
-            let tries = &mut self.locks.tries(until.since(clock.now()));
+            let tries = &mut self.locks.tries(deadline.since(clock.now()));
             let record = self.read(tries, key).await?;
-            if !record.is_released() && record.fencing_token() != Some(token) {
+            if !record.is_released() && record.fencing_token() != Some(fencing_token) {
                 return Ok(Handoff::Done(record));
             }
-            // Nobody can lead while the election is paused.
-            if clock.now() >= until || record.is_released() && record.pause().is_some() {
+
+            // No term can begin while the election is paused, so further waiting would be in vain.
+            let is_released_and_paused = record.is_released() && record.pause().is_some();
+            if clock.now() >= deadline || is_released_and_paused {
                 return Ok(Handoff::InProgress(record));
             }
-            if let Some(ask) = &ask {
-                // The leader's claim may have arrived once more, and have removed the request.
-                self.ask(tries, key, &record, ask).await?;
+
+            if let Some(step_down) = &step_down {
+                // A late copy of the leader's claim may have removed the request from the record.
+                self.request_step_down(tries, key, &record, step_down).await?;
             }
-            self.locks.pause(READ_EVERY).await?;
+            self.locks.pause(READ_INTERVAL).await?;
         }
     }
 
-    /// Writes a nomination into the record of this term. Returns the record as it is then: the nominee may have accepted
-    /// already, or the leader is about to change.
+    /// Writes `nomination` into the record of the term with `fencing_token`, and returns the latest record. That record
+    /// may lack the nomination, if the nominee has already accepted or the leader is about to change for another reason.
     async fn nominate(
         &self,
         tries: &mut Tries<'_>,
         key: &Key,
         mut record: LockRecord,
-        token: u64,
+        fencing_token: u64,
         nomination: &Instruction,
     ) -> Result<LockRecord, Error> {
-        let is_open = |found: &LockRecord| {
-            let is_same_term = !found.is_released() && found.fencing_token() == Some(token);
+        let still_needs_nomination = |found: &LockRecord| {
+            let is_same_term = !found.is_released() && found.fencing_token() == Some(fencing_token);
             let is_nominated = found.nomination().is_some_and(|found| found.id == nomination.id);
             is_same_term && !is_nominated && found.step_down_request().is_none()
         };
+
         loop {
-            let nominate = Instruct::Nominate {
-                fencing_token: token,
-                seen: record.observed().version,
-                nomination: nomination.clone(),
-            };
+            let seen = record.observed().version;
+            let nominate = Instruct::Nominate { fencing_token, seen, nomination: nomination.clone() };
             match self.write(tries, key, &nominate).await? {
-                // The leader has renewed its lease since the record was read.
-                Err(found) if is_open(&found) => tries.back_off(busy(key)).await?,
-                Ok(found) | Err(found) => return Ok(found),
+                // The leader has renewed its lease since the record was read, which has changed the version.
+                WriteOutcome::Refused(found) if still_needs_nomination(&found) => {
+                    tries.back_off(record_kept_changing(key)).await?;
+                }
+                WriteOutcome::Applied(found) | WriteOutcome::Refused(found) => return Ok(found),
             }
             record = self.read(tries, key).await?;
         }
     }
 
-    /// Waits until the nominee has accepted. Returns its owner name. `None`: the nomination was withdrawn, because nobody
-    /// has accepted.
-    async fn accepted(&self, key: &Key, record: LockRecord, mine: &Instruction) -> Result<Option<String>, Error> {
-        let (clock, timing) = (self.locks.context().clock, self.locks.timing());
-        let reads = record.heartbeat().unwrap_or_default().min(MOST_PAUSE).max(timing.poll());
-        let until = clock.now().after(reads + 2 * timing.operation_timeout());
-        let mut record = record;
+    /// Waits until the nominee has accepted `nomination`, and returns the nominee's owner name. If the nominee does not
+    /// accept in time, withdraws the nomination and returns `None`.
+    async fn wait_for_acceptance(
+        &self,
+        key: &Key,
+        mut record: LockRecord,
+        nomination: &Instruction,
+    ) -> Result<Option<String>, Error> {
+        // The nominee needs time until its next read of the record, and then for that read and for one write.
+        let clock = self.locks.context().clock;
+        let timing = self.locks.timing();
+        let time_to_next_read = record.heartbeat().unwrap_or_default().min(MOST_PAUSE).max(timing.poll());
+        let deadline = clock.now().after(time_to_next_read + 2 * timing.operation_timeout());
+
         loop {
+            // A nominee accepts by writing a request to step down that has the id of the nomination.
             if let Some(request) = record.step_down_request() {
-                // Another operator may have asked the leader to step down. Then no nominee can accept any more.
-                let is_mine = request.id == mine.id;
-                return if is_mine {
-                    Ok(Some(request.candidate.clone().unwrap_or_default()))
-                } else {
-                    Err(changed(key))
-                };
+                if request.id != nomination.id {
+                    // Another operator has asked the leader to step down, so the nominee can no longer accept.
+                    return Err(nomination_superseded(key));
+                }
+                return Ok(Some(request.candidate.clone().unwrap_or_default()));
             }
-            if record.nomination().is_none_or(|nomination| nomination.id != mine.id) {
-                return Err(changed(key));
+            if record.nomination().is_none_or(|found| found.id != nomination.id) {
+                return Err(nomination_superseded(key));
             }
-            if clock.now() < until {
-                self.locks.pause(READ_EVERY).await?;
+
+            if clock.now() < deadline {
+                self.locks.pause(READ_INTERVAL).await?;
                 record = self.read(&mut self.tries(), key).await?;
                 continue;
             }
-            match self.write(&mut self.tries(), key, &Instruct::Withdraw { nomination: mine.id.clone() }).await? {
-                Ok(_) => return Ok(None),
-                // It was accepted at the last moment, or the term has ended.
-                Err(found) => record = found,
+
+            let withdraw = Instruct::Withdraw { nomination: nomination.id.clone() };
+            match self.write(&mut self.tries(), key, &withdraw).await? {
+                WriteOutcome::Applied(_) => return Ok(None),
+                // The nominee has accepted at the last moment, or the term has ended.
+                WriteOutcome::Refused(found) => record = found,
             }
         }
     }
 
-    async fn pause_record(&self, key: Key, asks: bool) -> Result<LockRecord, Error> {
+    /// Pauses the election. With `ends_term`, also asks the current leader to step down.
+    async fn pause_record(&self, key: Key, ends_term: bool) -> Result<LockRecord, Error> {
         let key = self.locks.key(key)?;
-        let pause = self.identified(self.instruction.clone())?;
-        let (tries, mut is_first) = (&mut self.tries(), true);
+        let pause = self.with_id_and_time(self.instruction.clone())?;
+
+        let tries = &mut self.tries();
+        let mut is_first_write = true;
         loop {
             let record = self.read(tries, &key).await?;
-            let is_asked = record.is_released() || record.step_down_request().is_some();
-            let step_down = record.fencing_token().filter(|_| asks && !is_asked);
-            let instruct = match (record.pause(), step_down) {
-                // A candidate has claimed the record just before it was paused, or an earlier pause has let it stay.
-                (Some(_), Some(token)) => Instruct::StepDown { fencing_token: token, request: pause.clone() },
+            let is_term_ending = record.is_released() || record.step_down_request().is_some();
+            let term_to_end = if ends_term && !is_term_ending { record.fencing_token() } else { None };
+
+            let instruct = match (record.pause(), term_to_end) {
                 (Some(_), None) => return Ok(record),
+                // The election is paused but still has a leader. Either that leader claimed the record just before the
+                // pause, or an earlier pause allowed it to finish its term.
+                (Some(_), Some(fencing_token)) => Instruct::StepDown { fencing_token, request: pause.clone() },
                 (None, step_down) => {
                     Instruct::Pause { pauses: record.observed().pauses(), pause: pause.clone(), step_down }
                 }
             };
-            // The next read shows whether a leader is left that was not asked. One write is enough unless others write
-            // too, for example an operator who resumes the election each time.
-            if self.write(tries, &key, &instruct).await?.is_err() || !is_first {
-                tries.back_off(busy(&key)).await?;
+            let outcome = self.write(tries, &key, &instruct).await?;
+
+            // The next read checks that no leader is left that was not asked to step down. One applied write is enough
+            // unless other clients write too, for example an operator who resumes the election each time. So a refusal
+            // and every further write back off, which also limits how long this loop runs.
+            let was_refused = matches!(outcome, WriteOutcome::Refused(_));
+            if was_refused || !is_first_write {
+                tries.back_off(record_kept_changing(&key)).await?;
             }
-            is_first = false;
+            is_first_write = false;
         }
     }
 }
@@ -419,13 +471,13 @@ fn refused(message: String) -> Error {
     Error::new(ErrorKind::Refused, message)
 }
 
-fn changed(key: &Key) -> Error {
+fn nomination_superseded(key: &Key) -> Error {
     refused(format!(
         "the leader of {key} is about to change, or another operator has nominated another candidate: see who leads, \
          and try again"
     ))
 }
 
-fn busy(key: &Key) -> Error {
+fn record_kept_changing(key: &Key) -> Error {
     Error::new(ErrorKind::Held, format!("the record of {key} changed each time before it could be written: try again"))
 }

@@ -6,7 +6,7 @@ use crate::protocol::{Consistency, SentAt, Urgency, Version};
 use crate::store::{Key, LockRecord, StoredItem};
 
 impl Context {
-    /// Reads the record, strongly consistent. The answer is an observation too (R12).
+    /// Reads the record with strong consistency. The response also updates the client's cache of records (R12).
     pub(super) async fn read_record(&self, key: &Key) -> Result<Option<LockRecord>, Error> {
         let sent = SentAt(self.clock.now());
         let found = self.store.read(key, Consistency::Strong, Urgency::Normal).await?;
@@ -25,15 +25,20 @@ impl Context {
         }
     }
 
-    /// The version for a write that is sent now.
+    /// Returns the send time and a new random version for a write that is about to be sent.
     pub(super) fn new_version(&self) -> Result<(SentAt, Version), Error> {
         let version = self.random.version().ok_or_else(no_randomness)?;
         Ok((SentAt(self.clock.now()), version))
     }
 
-    /// The record after a write was applied.
-    pub(super) fn written(&self, key: &Key, sent: SentAt, now: Option<StoredItem>) -> Result<LockRecord, Error> {
-        let found = now.unwrap_or(StoredItem::Absent);
+    /// Converts the `item` in the response to a write into a record, and updates the client's cache of records (R12).
+    pub(super) fn record_after_write(
+        &self,
+        key: &Key,
+        sent: SentAt,
+        item: Option<StoredItem>,
+    ) -> Result<LockRecord, Error> {
+        let found = item.unwrap_or(StoredItem::Absent);
         self.observe(key, &found, sent, self.clock.now(), Consistency::Strong, &NoopObserver);
         self.existing_record(key, found)
     }
@@ -47,6 +52,10 @@ pub(super) fn no_record(key: &Key) -> Error {
     Error::new(ErrorKind::NoRecord, format!("there is no record under {key}"))
 }
 
+/// Fails if a newer version of this crate wrote `record`, because this version must not change such a record (R14).
 pub(super) fn refuse_newer(record: &LockRecord) -> Result<(), Error> {
-    record.obstacle().map_or(Ok(()), Err)
+    match record.obstacle() {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }

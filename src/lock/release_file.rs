@@ -38,29 +38,36 @@ impl LockClient {
         self.send_release(release).await
     }
 
-    /// R17: releases the lease of the process that had this crash file, if that process is dead and the key `is_own`. Only
-    /// the first call looks. Returns from when this process may claim. `name` is that of the election or group.
+    /// R17: takes over the crash file from the previous process. If that process is dead, sends the release that it has
+    /// stored in the file, provided that `is_own` accepts the release's key. Only the first call for a file does this.
+    ///
+    /// Returns the earliest moment at which this process may claim. `name` names the election or group in a warning.
     pub(crate) async fn succeed(&self, file: &CrashFile, name: &str, is_own: impl Fn(&Key) -> bool + Send) -> Moment {
-        if !file.begin_look() {
+        let is_first_call = file.begin_look();
+        if !is_first_call {
             return Moment::default();
         }
+
         let clock = self.context().clock;
         let mut recovery = CrashRecovery::new(clock.now());
-        let (mut release, mut claims_from) = (None, Moment::default());
+        let mut release = None;
+        let mut claims_from = Moment::default();
         loop {
             match recovery.step(clock.now()) {
                 CrashRecoveryStep::Lock => match file.succeed(self.timing(), clock.now()) {
-                    Some(left) => {
-                        let (own, releases_at) = left.release.filter(|(release, _)| is_own(&release.key)).unzip();
+                    Some(left_behind) => {
+                        let (own_release, releases_at) =
+                            left_behind.release.filter(|(release, _)| is_own(&release.key)).unzip();
                         recovery.locked(releases_at, self.timing().lease(), clock.now());
-                        release = own;
-                        claims_from = left.claims_from;
+                        release = own_release;
+                        claims_from = left_behind.claims_from;
                     }
                     None => recovery.locked_out(clock.now()),
                 },
                 CrashRecoveryStep::Wait(until) => {
-                    if self.pause(until.since(clock.now())).await.is_err() {
-                        // The keeper has ended, which the campaign reports.
+                    let paused = self.pause(until.since(clock.now())).await;
+                    if paused.is_err() {
+                        // The keeper has ended. The campaign that follows this call reports that error.
                         return claims_from;
                     }
                 }
@@ -74,10 +81,14 @@ impl LockClient {
                 }
             }
         }
+
         if let Some(release) = release {
             let key = release.key.clone();
-            // If it fails, the lease runs out. The read is strongly consistent, unlike that of a campaign.
-            if self.send_release(release).await.is_ok() {
+            // A failed release is no error, because the lease then expires by itself.
+            let released = self.send_release(release).await;
+            if released.is_ok() {
+                // This strongly consistent read puts the released record into the client's cache. The campaign's own
+                // reads are eventually consistent, and might still show the record as held.
                 _ = self.get(key).await;
             }
         }
@@ -90,13 +101,13 @@ impl LockClient {
             let release = Arc::clone(&release);
             async move {
                 let permit = context.store.permit(Urgency::Normal).await?;
-                let (key, write) = (&release.key, &release.write);
-                Ok(match context.store.write(permit, key, write, &release.fields).await? {
-                    Written::Applied(_) => ReleaseOutcome::Released,
-                    Written::Refused(_) => ReleaseOutcome::AlreadyGone,
-                })
+                match context.store.write(permit, &release.key, &release.write, &release.fields).await? {
+                    Written::Applied(_) => Ok(ReleaseOutcome::Released),
+                    Written::Refused(_) => Ok(ReleaseOutcome::AlreadyGone),
+                }
             }
         };
+
         let mut tries = self.tries(self.timing().operation_timeout());
         tries.send(|| self.keeper.call(send)).await
     }

@@ -75,13 +75,14 @@ impl IntoFuture for Repair {
                 );
                 return Err(Error::new(ErrorKind::InvalidInput, message));
             }
+
             let repair = |context: Arc<Context>, key: Key| async move {
                 if context.settings.fencing == FencingTokens::FenceRecord {
                     repair_fence(&context, &key, options).await?;
                 }
                 repair_record(&context, &key, options).await
             };
-            // Each try reads anew, and leaves alone what an earlier one has repaired.
+            // A retry is safe, because each try reads the records again and skips those that are already repaired.
             let mut tries = locks.tries(OPERATOR_PATIENCE);
             tries.send(|| locks.keeper.call(|context| repair(context, key.clone()))).await
         })
@@ -92,6 +93,7 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
     let Some(item) = context.store.read_item(key, Consistency::Strong, Urgency::Normal).await? else {
         return Err(no_record(key));
     };
+
     let is_newer = Store::is_newer(&item);
     if is_newer && !options.newer_format {
         let message = format!(
@@ -99,6 +101,8 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
         );
         return Err(Error::new(ErrorKind::NewerFormat, message));
     }
+
+    // A sound record is returned unchanged.
     if let StoredItem::Record(record) = context.store.decode(Some(&item), key)
         && !is_newer
         && !record.is_exhausted()
@@ -106,45 +110,52 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
         refuse_newer(&record)?;
         return Ok(*record);
     }
-    let floor = context.with_cached(key, |cached| cached.known.observation.next_fencing_token() - 1);
-    // The operator guarantees this token. Without one, the lock would never have fencing tokens again.
-    let token = match (Store::sound_token(&item), options.above) {
-        (Some(kept), above) => kept.max(above.unwrap_or(floor)),
+
+    // The repaired record always gets a fencing token, because without one the lock would never have fencing tokens
+    // again. By calling `repair`, the operator guarantees that no term has had a larger one.
+    let largest_seen = context.with_cached(key, |cached| cached.known.observation.next_fencing_token() - 1);
+    let fencing_token = match (Store::sound_token(&item), options.above) {
+        (Some(stored), above) => stored.max(above.unwrap_or(largest_seen)),
         (None, Some(above)) => above,
-        (None, None) if Store::has_absurd_token(&item) => MAX_FENCING_TOKEN,
-        (None, None) => floor,
+        (None, None) if Store::has_absurd_token(&item) => return Err(needs_above(key)),
+        (None, None) => largest_seen,
     };
-    if token >= MAX_FENCING_TOKEN {
+    if fencing_token >= MAX_FENCING_TOKEN {
         return Err(needs_above(key));
     }
+
     let lease = context.lease_format(key).format(context.settings.timing.lease());
     let (sent, version) = context.new_version()?;
-    match context.store.repair(key, &item, lease, token, &version).await? {
-        Written::Applied(now) => context.written(key, sent, now),
-        Written::Refused(_) => Err(changed(key)),
+    match context.store.repair(key, &item, lease, fencing_token, &version).await? {
+        Written::Applied(repaired) => context.record_after_write(key, sent, repaired),
+        Written::Refused(_) => Err(changed_concurrently(key)),
     }
 }
 
-/// Replaces the token of the fence record if no later term could seal a larger one, or if it is too small.
+/// Writes `options.above` into the fence record if its fencing token is missing, unreadable, smaller than that, or so
+/// large that no later term could seal a larger one.
 async fn repair_fence(context: &Context, key: &Key, options: RepairOptions) -> Result<(), Error> {
-    let fence = key.fence();
-    let item = context.store.read_item(&fence, Consistency::Strong, Urgency::Normal).await?;
-    let sound = item.as_ref().and_then(Store::sound_token);
-    let token = match (item.is_some(), sound, options.above) {
-        (false, _, None) => return Ok(()),
-        (_, Some(kept), above) if kept >= above.unwrap_or(0) => return Ok(()),
-        (true, _, None) => return Err(needs_above(&fence)),
-        (_, _, Some(above)) => above,
+    let fence_key = key.fence();
+    let item = context.store.read_item(&fence_key, Consistency::Strong, Urgency::Normal).await?;
+    let stored_fencing_token = item.as_ref().and_then(Store::sound_token);
+
+    let Some(above) = options.above else {
+        let is_damaged = item.is_some() && stored_fencing_token.is_none();
+        return if is_damaged { Err(needs_above(&fence_key)) } else { Ok(()) };
     };
+    if stored_fencing_token.is_some_and(|stored| stored >= above) {
+        return Ok(());
+    }
+
     let (_, version) = context.new_version()?;
-    let text = context.lease_format(key);
-    match context.store.repair_fence(&fence, item.as_ref(), token, &version, text).await? {
+    let lease_format = context.lease_format(key);
+    match context.store.repair_fence(&fence_key, item.as_ref(), above, &version, lease_format).await? {
         Written::Applied(_) => Ok(()),
-        Written::Refused(_) => Err(changed(&fence)),
+        Written::Refused(_) => Err(changed_concurrently(&fence_key)),
     }
 }
 
-fn changed(key: &Key) -> Error {
+fn changed_concurrently(key: &Key) -> Error {
     Error::new(ErrorKind::Held, format!("{key} changed concurrently: check the record and try again"))
 }
 

@@ -6,42 +6,48 @@ use crate::error::{Error, ErrorKind};
 use crate::lease::Keeper;
 use crate::protocol::Retry;
 
-/// How long a change by an operator is repeated. It outlasts a burst of throttling, and a person or a script that waits
-/// for it still learns soon that the table needs attention.
+/// How long an operator's change is retried. The time is long enough to outlast a burst of throttling, and short enough
+/// that a waiting person or script soon learns that the table needs attention.
 pub(crate) const OPERATOR_PATIENCE: Duration = Duration::from_secs(15);
 
-/// The tries of one call. All its requests and lost races share the deadline and the backoff.
+/// The retry state of one call. Retries of throttled requests, and retries after a refused conditional write, share one
+/// deadline and one backoff.
 pub(crate) struct Tries<'a> {
     keeper: &'a Keeper,
     retry: Retry,
 }
 
 impl<'a> Tries<'a> {
-    /// For a call whose result is of use for `time` from now on.
+    /// Allows retries for `time` from now.
     pub(super) fn within(keeper: &'a Keeper, time: Duration) -> Self {
-        Self { keeper, retry: Retry::until(keeper.context().clock.now().after(time)) }
+        let deadline = keeper.context().clock.now().after(time);
+        Self { keeper, retry: Retry::until(deadline) }
     }
 
-    /// The result is of use for `time` from now on at most.
+    /// Moves the deadline to `time` from now, unless it is already earlier.
     #[cfg(feature = "shards")]
     pub(crate) fn end_within(&mut self, time: Duration) {
-        self.retry.end_by(self.keeper.context().clock.now().after(time));
+        let deadline = self.keeper.context().clock.now().after(time);
+        self.retry.end_by(deadline);
     }
 
-    /// Waits until the next try is due, or returns `error` if there is no time for one. After a lost race, read again
-    /// before you write: what the refusal has shown is old after the pause.
+    /// Waits until the next try is due, or returns `error` if there is no time for one.
+    ///
+    /// After a refused conditional write, read the record again before the next write, because the record that came with
+    /// the refusal is stale after the pause.
     pub(crate) async fn back_off(&mut self, error: Error) -> Result<(), Error> {
         let context = self.keeper.context();
         let now = context.clock.now();
-        let next = self.retry.after_failure(now, context.background_random.jitter()).ok_or(error)?;
-        self.keeper.pause(next.since(now)).await
+        let jitter = context.background_random.jitter();
+        let next_try = self.retry.after_failure(now, jitter).ok_or(error)?;
+        self.keeper.pause(next_try.since(now)).await
     }
 
-    /// Sends `request` until DynamoDB neither throttles it nor reports a conflict. It must do no harm if it is applied
-    /// twice, since an attempt before the refused one may have had no response.
+    /// Sends `request` until DynamoDB neither throttles it nor reports a conflict. The request must be idempotent,
+    /// because an attempt before the throttled one may have been applied without a response.
     ///
-    /// Other errors are returned at once. The SDK and the store have repeated a request that got no response, and an
-    /// operator with a wrong endpoint should not wait to hear of it.
+    /// Other errors are returned immediately. The SDK and the store have already retried a request that got no response,
+    /// and an operator who has given a wrong endpoint should get the error soon.
     pub(crate) async fn send<T, F>(&mut self, request: impl Fn() -> F + Send) -> Result<T, Error>
     where
         T: Send,
