@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 
 use super::client::LockClient;
 use super::owner::{check_owner, default_owner};
-use super::start::{Start, prepare, sdk_panicked};
+use super::start::{StartOptions, prepare, sdk_panicked};
 use super::table::LockTable;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
@@ -20,7 +20,7 @@ use crate::store::{LeaseFormat, Schema, TableOptions};
 use crate::telemetry::{ElectionLabels, MetricSource, Telemetry};
 use crate::timing::Timing;
 
-type Factory = Box<dyn FnOnce() -> BoxFuture<'static, Config> + Send>;
+type ConfigFactory = Box<dyn FnOnce() -> BoxFuture<'static, Config> + Send>;
 
 /// Builds a [`LockClient`]; see [`LockClient::builder`].
 ///
@@ -41,7 +41,7 @@ type Factory = Box<dyn FnOnce() -> BoxFuture<'static, Config> + Send>;
 #[must_use = "a builder does nothing until it is built"]
 pub struct LockClientBuilder {
     config: Config,
-    factory: Option<Factory>,
+    factory: Option<ConfigFactory>,
     table: String,
     owner: Option<String>,
     timing: Timing,
@@ -49,7 +49,7 @@ pub struct LockClientBuilder {
     sort_key: Option<String>,
     sort_value: Option<String>,
     lease_format: LeaseFormat,
-    /// `None`: the other settings decide.
+    /// `None` if the user has not chosen. The default then depends on `delete_on_release`.
     fencing: Option<FencingTokens>,
     delete_on_release: bool,
     renewal: Renewal,
@@ -70,8 +70,9 @@ pub struct LockClientBuilder {
 /// Which HTTP client the keeper uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transport {
+    /// An HTTP client that the keeper creates for itself.
     Own,
-    /// The one of the user's configuration.
+    /// The HTTP client of the user's SDK configuration.
     Shared,
     /// The embedded engine, which is not bound to any runtime.
     #[cfg(feature = "embedded")]
@@ -229,7 +230,8 @@ impl LockClientBuilder {
     ///
     /// [`ErrorKind::InvalidInput`] for names that a table or a key can't have.
     pub fn table(&self) -> Result<LockTable, Error> {
-        Ok(LockTable::new(&self.config, self.schema()?, self.share_identity_cache, self.allow_mrec))
+        let schema = self.schema()?;
+        Ok(LockTable::new(&self.config, schema, self.share_identity_cache, self.allow_mrec))
     }
 
     /// The certificate authorities that the keeper's connections trust instead of the system's, in PEM format. With a
@@ -355,29 +357,17 @@ impl LockClientBuilder {
     ///
     /// Dropping the future ends the keeper that was being started. A table that was being created may exist.
     pub async fn build(self) -> Result<LockClient, Error> {
-        let (clock, random) = self.sources();
+        let (clock, random) = self.clock_and_random();
         let schema = self.schema()?;
         let fencing = self.effective_fencing()?;
-        let has_http_client = self.config.http_client().is_some() && self.roots.is_none();
-        if self.transport == Transport::Own && self.factory.is_none() && has_http_client {
-            return Err(Error::new(
-                ErrorKind::InvalidInput,
-                "the SDK configuration sets an http_client: its connections would hang when your runtime is blocked. \
-                 Use sdk_factory to make one on the keeper's thread, or share_http_client to accept that",
-            ));
-        }
-        // A simulated keeper runs on the caller's runtime anyway.
-        if self.transport == Transport::Shared && matches!(self.keeper_runtime, KeeperRuntime::Thread) {
-            tracing::warn!(
-                "the keeper shares your http_client: if the runtime that drives its connections is blocked, \
-                 renewals stall"
-            );
-        }
+        self.check_transport()?;
+
         let owner = match self.owner {
             Some(owner) => owner,
             None => default_owner(&random)?,
         };
         check_owner(&owner)?;
+
         let settings = ClientSettings {
             owner,
             timing: self.timing,
@@ -387,7 +377,7 @@ impl LockClientBuilder {
             renewal: self.renewal,
             cached_records: self.cached_records,
         };
-        let start = Start {
+        let mut options = StartOptions {
             create_table: self.create_table,
             allow_mrec: self.allow_mrec,
             checks_table: self.checks_table,
@@ -395,30 +385,54 @@ impl LockClientBuilder {
             roots: self.roots,
             share_identity_cache: self.share_identity_cache,
         };
-        let (config, factory, transport) = (self.config, self.factory, self.transport);
-        let telemetry = Telemetry::start(
-            matches!(self.keeper_runtime, KeeperRuntime::Thread),
-            MetricSource { table: self.table.into(), former_names: self.deprecated_metrics },
-            self.election_labels,
-            clock,
-        )?;
-        let prepare = move || {
+
+        let has_own_thread = matches!(self.keeper_runtime, KeeperRuntime::Thread);
+        let metric_source = MetricSource { table: self.table.into(), former_names: self.deprecated_metrics };
+        let telemetry = Telemetry::start(has_own_thread, metric_source, self.election_labels, clock)?;
+
+        let Self { config, factory, transport, keeper_runtime, .. } = self;
+        let prepare_on_keeper = move || {
             let ready = async move {
                 let config = match factory {
                     Some(factory) => factory().await,
                     None => config,
                 };
-                let own = transport == Transport::Own && (config.http_client().is_none() || start.roots.is_some());
-                let start = Start { own_connections: own, ..start };
-                prepare(config, schema, settings, start, clock, random, telemetry).await
+                // `own_connections` is decided after the factory has run, because its result may set an HTTP client.
+                options.own_connections =
+                    transport == Transport::Own && (config.http_client().is_none() || options.roots.is_some());
+                prepare(config, schema, settings, options, clock, random, telemetry).await
             };
-            // A factory is user code, and the SDK panics if a configuration is incomplete.
+
+            // Panics are caught because a factory is user code, and the SDK panics if a configuration is incomplete.
             AssertUnwindSafe(ready)
                 .catch_unwind()
                 .map(|ready| ready.unwrap_or_else(|panic| Err(sdk_panicked(panic))))
                 .boxed()
         };
-        Ok(LockClient { keeper: Arc::new(Keeper::start(self.keeper_runtime, prepare).await?) })
+        let keeper = Keeper::start(keeper_runtime, prepare_on_keeper).await?;
+        Ok(LockClient { keeper: Arc::new(keeper) })
+    }
+
+    /// Rejects a custom HTTP client that the user has not chosen to share, and warns of a shared one, because the user's
+    /// runtime may drive its connections (R10).
+    fn check_transport(&self) -> Result<(), Error> {
+        let has_http_client = self.config.http_client().is_some() && self.roots.is_none();
+        if self.transport == Transport::Own && self.factory.is_none() && has_http_client {
+            return Err(Error::new(
+                ErrorKind::InvalidInput,
+                "the SDK configuration sets an http_client: its connections would hang when your runtime is blocked. \
+                 Use sdk_factory to make one on the keeper's thread, or share_http_client to accept that",
+            ));
+        }
+
+        // A simulated keeper needs no warning, because it runs on the caller's runtime anyway.
+        if self.transport == Transport::Shared && matches!(self.keeper_runtime, KeeperRuntime::Thread) {
+            tracing::warn!(
+                "the keeper shares your http_client: if the runtime that drives its connections is blocked, \
+                 renewals stall"
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn schema(&self) -> Result<Schema, Error> {
@@ -439,7 +453,7 @@ impl LockClientBuilder {
     }
 
     #[cfg(feature = "test-util")]
-    fn sources(&self) -> (Clock, Random) {
+    fn clock_and_random(&self) -> (Clock, Random) {
         match self.seed {
             Some(seed) => (Clock::simulated(), Random::Seeded(seed.into())),
             None => (Clock::System, Random::System),
@@ -447,7 +461,7 @@ impl LockClientBuilder {
     }
 
     #[cfg(not(feature = "test-util"))]
-    fn sources(&self) -> (Clock, Random) {
+    fn clock_and_random(&self) -> (Clock, Random) {
         (Clock::System, Random::System)
     }
 }

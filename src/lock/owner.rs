@@ -1,16 +1,18 @@
-//! The name of a client in the records that it writes: a label for people.
+//! The owner name, which a client writes into its records. The name is a label for people, and never decides who holds a
+//! lock.
 
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Random, no_randomness};
 use crate::store::breaks_a_line;
 
-/// The name of this machine, and of the pod in Kubernetes.
+/// The host name of this machine. In Kubernetes, that is the name of the pod.
 pub(crate) fn host_name() -> String {
     #[cfg(unix)]
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     #[cfg(not(unix))]
     let name = std::env::var("COMPUTERNAME").unwrap_or_default();
-    // A machine may have none.
+
+    // A machine may have no host name.
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
 
@@ -20,10 +22,11 @@ pub(super) fn default_owner(random: &Random) -> Result<String, Error> {
 }
 
 pub(super) fn check_owner(owner: &str) -> Result<(), Error> {
-    const MAX_OWNER: usize = 1_024;
+    const MAX_OWNER_BYTES: usize = 1_024;
+
     let problem = if owner.is_empty() {
         "is empty"
-    } else if owner.len() > MAX_OWNER {
+    } else if owner.len() > MAX_OWNER_BYTES {
         "is longer than 1024 bytes"
     } else if owner.chars().any(breaks_a_line) {
         "has control or direction characters"

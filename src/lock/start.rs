@@ -18,14 +18,15 @@ use crate::store::{
 use crate::telemetry::Telemetry;
 use crate::timing::Timing;
 
-/// The timeouts of requests about the table, on which no lease depends.
+/// The timeouts for requests that check or create the table. They are long, because no lease depends on these requests.
 pub(crate) fn default_timeouts() -> RequestTimeouts {
     let timing = Timing::economy();
     RequestTimeouts { response: timing.operation_timeout(), ..RequestTimeouts::of(&timing) }
 }
 
+/// The builder's settings that matter only while the client starts.
 #[derive(Debug, Clone)]
-pub(super) struct Start {
+pub(super) struct StartOptions {
     pub(super) create_table: Option<TableOptions>,
     pub(super) allow_mrec: bool,
     pub(super) checks_table: bool,
@@ -35,19 +36,20 @@ pub(super) struct Start {
     pub(super) share_identity_cache: bool,
 }
 
-/// The credentials cache of a client with this timing. `failed` is called when credentials cannot be loaded.
-pub(crate) fn credentials(
+/// Creates the credentials cache of a client. `on_failure` is called with the reason when credentials cannot be loaded.
+pub(crate) fn credentials_cache(
     timing: &Timing,
     random: Random,
-    failed: impl Fn(&str) + Send + Sync + 'static,
+    on_failure: impl Fn(&str) + Send + Sync + 'static,
 ) -> CredentialsCache {
     let times = Times {
-        // The rest of the attempt is for signing and sending. So a request that waits in vain can report the reason.
+        // The last tenth of an attempt is left for signing and sending. It also lets a request that gets no credentials
+        // fail with that reason, before the attempt times out.
         load_wait: timing.attempt_timeout() * 9 / 10,
         request: timing.operation_timeout(),
         ask_again_after: timing.poll(),
     };
-    CredentialsCache::new(times, Arc::new(move || random.jitter()), Arc::new(failed))
+    CredentialsCache::new(times, Arc::new(move || random.jitter()), Arc::new(on_failure))
 }
 
 /// Runs on the keeper, and builds the SDK client there, with its own connections and credentials cache.
@@ -55,48 +57,60 @@ pub(super) async fn prepare(
     config: Config,
     schema: Schema,
     settings: ClientSettings,
-    start: Start,
+    options: StartOptions,
     clock: Clock,
     random: Random,
     telemetry: Telemetry,
 ) -> Result<Ready, Error> {
     let timing = settings.timing;
-    // R11: the SDK shares retry tokens between all clients of a process with the same partition name. With a private
-    // name the failures of other clients cannot use up the retries of this one.
-    let partition = format!("dynamo-elector {}", settings.owner);
-    let reported = telemetry.clone();
-    let own = credentials(&timing, random.split(), move |why| reported.credentials_failed(why));
-    let used = (!start.share_identity_cache).then(|| own.clone());
+    let credentials = credentials_cache(&timing, random.split(), {
+        let telemetry = telemetry.clone();
+        move |why| telemetry.credentials_failed(why)
+    });
+    let identity_cache = if options.share_identity_cache { None } else { Some(credentials.clone()) };
+
+    // R11: the SDK shares one retry budget among all clients of a process that have the same partition name. With a
+    // name of its own, this client can't lose its retries to the failures of other clients.
+    let retry_partition = format!("dynamo-elector {}", settings.owner);
     let timeouts = RequestTimeouts::of(&timing);
     let host = HostInfo::new(clock);
-    let config = sdk_config(&config, timeouts.response, timeouts.resend, &partition, used, Host::clone(&host));
-    let (client, reconnect) = connections(config, &start);
-    let meter = telemetry.clone();
-    let table_state = Arc::new(TableState::new(start.allow_mrec));
-    let answered = Arc::clone(&table_state.answered);
-    let meter = Arc::new(move |op, units| {
-        answered.notify_one();
-        meter.request(op, units);
+    let config =
+        sdk_config(&config, timeouts.response, timeouts.resend, &retry_partition, identity_cache, Host::clone(&host));
+    let (client, reconnect) = sdk_client(config, &options);
+
+    let table_state = Arc::new(TableState::new(options.allow_mrec));
+    let on_response = Arc::new({
+        let telemetry = telemetry.clone();
+        let store_responded = Arc::clone(&table_state.answered);
+        move |op, units| {
+            store_responded.notify_one();
+            telemetry.request(op, units);
+        }
     });
-    let store = Store::new(client, reconnect, host, schema, meter, timeouts);
-    if let Some(options) = &start.create_table {
-        create_table(&store, options, &own, clock, &random.split()).await?;
+    let store = Store::new(client, reconnect, host, schema, on_response, timeouts);
+
+    if let Some(table_options) = &options.create_table {
+        create_table(&store, table_options, &credentials, clock, &random.split()).await?;
     }
-    let check = if start.checks_table {
-        table_state.note(&check_table(&store, &own, &table_state, &telemetry).await?)
+    let table_check = if options.checks_table {
+        let checked = check_table(&store, &credentials, &table_state, &telemetry).await?;
+        table_state.note(&checked)
     } else {
         TableCheck::Unanswered
     };
-    if start.create_table.is_some() {
-        // This start takes its time for the table anyway, so it also warns at once of one that expires items.
+    if options.create_table.is_some() {
+        // Other starts skip this request to be fast. A start that may create the table waits for DynamoDB anyway, so it
+        // also looks up the TTL attribute now, and warns if the table expires items.
         table_state.learn_expiry(&store, &telemetry).await;
     }
+
     let context = Arc::new(Context::new(store, clock, random, settings, telemetry, table_state));
-    let table_monitor = watch_table(Arc::clone(&context), check).boxed();
+    let table_monitor = watch_table(Arc::clone(&context), table_check).boxed();
     Ok(Ready { context, table_monitor })
 }
 
-/// Checks the table. The outer error ends the start; the inner one leaves the table unchecked.
+/// Checks the table. With the outer error, the client does not start. With the inner error, the client starts although
+/// the table is unchecked.
 async fn check_table(
     store: &Store,
     credentials: &CredentialsCache,
@@ -106,9 +120,10 @@ async fn check_table(
     match credentials.after_load(|| store.with_timeout(store.table_report())).await {
         Ok(report) => report.check(table_state.allow_mrec).map(Ok),
         Err(error) => match error.kind() {
-            // `InvalidInput` means that no request can ever be sent.
+            // `InvalidInput` means that the SDK configuration can't send any request, for example without a Region.
             ErrorKind::TableMissing | ErrorKind::TableIncompatible | ErrorKind::InvalidInput => Err(error),
-            // Many processes that start together reach the limit of the account. The first claim makes up for the check.
+            // Many processes that start together can reach the account's rate limit for `DescribeTable`. That needs no
+            // warning, because the table is checked before the first claim.
             ErrorKind::Throttled => {
                 telemetry.check_postponed(&error);
                 Ok(Err(error))
@@ -125,8 +140,8 @@ async fn check_table(
 /// How long the start tries to find out whether the table exists, before it continues without creating it.
 const CREATE_TABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates the table if it is missing. If that remains unknown, the client starts as without this setting. Waits for
-/// credentials that are still being loaded.
+/// Creates the table if it is missing. If the client can't find out whether the table exists, returns `Ok`, so that the
+/// client starts as without `create_table`. Waits for credentials that are still being loaded.
 async fn create_table(
     store: &Store,
     options: &TableOptions,
@@ -136,18 +151,28 @@ async fn create_table(
 ) -> Result<(), Error> {
     let mut retry = Retry::until(clock.now().after(CREATE_TABLE_TIMEOUT));
     loop {
-        match store.ensure_table(options).await {
-            Err(NotEnsured::Unknown(error)) => match error.kind() {
-                ErrorKind::Credentials if credentials.load_ended().await => {}
-                ErrorKind::InvalidInput => return Err(error),
-                kind if kind.is_transient() => match retry.after_failure(clock.now(), random.jitter()) {
-                    Some(next) => clock.sleep_until(next).await,
-                    None => return Ok(()),
-                },
-                _ => return Ok(()),
-            },
-            done => return Ok(done?),
+        let error = match store.ensure_table(options).await {
+            Err(NotEnsured::Unknown(error)) => error,
+            result => return Ok(result?),
+        };
+
+        let kind = error.kind();
+        if kind == ErrorKind::InvalidInput {
+            return Err(error);
         }
+        if !kind.is_transient() {
+            return Ok(());
+        }
+
+        if kind == ErrorKind::Credentials {
+            let has_waited_for_load = credentials.load_ended().await;
+            if has_waited_for_load {
+                continue;
+            }
+        }
+
+        let Some(next_try) = retry.after_failure(clock.now(), random.jitter()) else { return Ok(()) };
+        clock.sleep_until(next_try).await;
     }
 }
 
@@ -156,15 +181,18 @@ pub(super) fn sdk_panicked(panic: Box<dyn std::any::Any + Send>) -> Error {
     Error::new(ErrorKind::KeeperFailed, message)
 }
 
-/// The SDK client, and how to build another one when its connections are no longer reliable.
-fn connections(
+/// Builds the SDK client. If the keeper owns its connections, also returns a function that builds a replacement, for
+/// when those connections may be dead.
+fn sdk_client(
     config: aws_sdk_dynamodb::config::Builder,
-    start: &Start,
+    options: &StartOptions,
 ) -> (aws_sdk_dynamodb::Client, Option<Connect>) {
-    if start.own_connections {
-        let roots = start.roots.clone();
-        (own_client(&config, roots.clone()), Some(Box::new(move || own_client(&config, roots.clone()))))
-    } else {
-        (aws_sdk_dynamodb::Client::from_conf(config.build()), None)
+    if !options.own_connections {
+        return (aws_sdk_dynamodb::Client::from_conf(config.build()), None);
     }
+
+    let roots = options.roots.clone();
+    let connect = move || own_client(&config, roots.clone());
+    let client = connect();
+    (client, Some(Box::new(connect)))
 }

@@ -2,7 +2,7 @@
 
 use aws_sdk_dynamodb::Config;
 
-use super::start::{credentials, default_timeouts};
+use super::start::{credentials_cache, default_timeouts};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
 use crate::lease::Random;
@@ -33,13 +33,16 @@ pub struct LockTable {
 
 impl LockTable {
     pub(super) fn new(config: &Config, schema: Schema, share_identity_cache: bool, allow_mrec: bool) -> Self {
+        let credentials = credentials_cache(&Timing::economy(), Random::System, |_| {});
+        let identity_cache = if share_identity_cache { None } else { Some(credentials.clone()) };
+
         let timeouts = default_timeouts();
-        let credentials = credentials(&Timing::economy(), Random::System, |_| {});
-        let used = (!share_identity_cache).then(|| credentials.clone());
         let host = HostInfo::new(Clock::System);
-        let name = "dynamo-elector table";
-        let config = sdk_config(config, timeouts.response, timeouts.resend, name, used, Host::clone(&host));
+        let retry_partition = "dynamo-elector table";
+        let config =
+            sdk_config(config, timeouts.response, timeouts.resend, retry_partition, identity_cache, Host::clone(&host));
         let client = aws_sdk_dynamodb::Client::from_conf(config.build());
+
         let store = Store::new(client, None, host, schema, std::sync::Arc::new(|_, _| {}), timeouts);
         Self { store, credentials, allow_mrec }
     }
@@ -63,7 +66,7 @@ impl LockTable {
     }
 
     /// Checks that the table is suitable for locks: its keys match the settings, it guarantees mutual exclusion, and it
-    /// is active. If `DescribeTimeToLive` is permitted and answered, the report also shows whether DynamoDB expires its
+    /// is active. If `DescribeTimeToLive` is permitted and succeeds, the report also shows whether DynamoDB expires its
     /// items.
     ///
     /// # Errors
@@ -77,7 +80,9 @@ impl LockTable {
     pub async fn check(&self) -> Result<TableReport, Error> {
         let mut report = self.credentials.after_load(|| self.store.table_report()).await?;
         report.check(self.allow_mrec)?;
-        // AWS throttles this request early, and a policy may lack it. The rest of the report holds without it.
+
+        // A failure of `DescribeTimeToLive` is ignored, because its rate limit is low, an IAM policy may not permit it,
+        // and the rest of the report is valid without it.
         report.ttl_attribute = self.store.ttl_attribute().await.unwrap_or_default();
         Ok(report)
     }
