@@ -42,7 +42,7 @@ pub(crate) use warnings::WarningLimit;
 pub(crate) use warnings::Warnings;
 
 /// Length of the queue. Events that find it full are dropped and counted, since the keeper must never wait.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 
 /// The sending side of the queue to the telemetry thread.
 #[derive(Debug, Clone)]
@@ -54,20 +54,23 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    /// Starts the telemetry thread. In simulated time it is a task on the current runtime.
+    /// Starts the telemetry thread. Without `has_own_thread`, as in simulated time, starts a task on the current runtime
+    /// instead.
     pub(crate) fn start(
-        own_thread: bool,
+        has_own_thread: bool,
         source: MetricSource,
         election_labels: ElectionLabels,
         clock: Clock,
     ) -> Result<Self, Error> {
-        let (events, received) = mpsc::channel(QUEUE);
+        let (events, received) = mpsc::channel(QUEUE_CAPACITY);
         let progress = Arc::new(Progress::new(clock));
         let gauges = Arc::new(GaugeState::default());
         let record_events =
             record_events(received, Arc::clone(&progress), source, Arc::clone(&gauges), election_labels);
-        if own_thread {
-            // Threads inherit no scoped subscriber: pass on the one that is current where the client is built.
+
+        if has_own_thread {
+            // A new thread does not inherit a scoped subscriber, so it gets the subscriber that is current while the client
+            // is built.
             let subscriber = tracing::dispatcher::get_default(Clone::clone);
             std::thread::Builder::new()
                 .name("dynamo-elector-telemetry".into())
@@ -80,13 +83,15 @@ impl Telemetry {
         } else {
             tokio::spawn(record_events);
         }
+
         Ok(Self { events, progress, gauges, requests: Arc::default() })
     }
 
     /// Queues an event, or drops it if the queue is full. Never waits.
     pub(crate) fn send(&self, event: Event) {
         self.gauges.apply(&event);
-        if self.events.try_send(event).is_err() {
+        let is_queued = self.events.try_send(event).is_ok();
+        if !is_queued {
             self.progress.add_lost(1);
         }
     }
@@ -121,15 +126,20 @@ impl Telemetry {
         self.progress.last_error()
     }
 
+    /// Counts a request that has had a response, and the capacity `units` that it has consumed.
     pub(crate) fn request(&self, op: Op, units: f64) {
         let event = self.requests.lock().add(op, units);
-        event.into_iter().for_each(|event| self.send(event));
+        if let Some(event) = event {
+            self.send(event);
+        }
     }
 
-    /// Reports the requests that were summed. The keeper calls this every 250 ms, and when it ends.
+    /// Reports the requests that [`RequestSums`] has summed. The keeper calls this every 250 ms, and when it ends.
     pub(crate) fn report_requests(&self) {
         let events = self.requests.lock().take();
-        events.for_each(|event| self.send(event));
+        for event in events {
+            self.send(event);
+        }
     }
 
     pub(crate) fn table_expires(&self, attribute: &str) {
@@ -144,7 +154,7 @@ impl Telemetry {
         self.send(Event::TableIncompatible { why: error.to_string() });
     }
 
-    /// A check of the table that is repeated later, and that nobody has to act on.
+    /// Reports a failed check of the table that needs no action by an operator, because the client repeats it later.
     pub(crate) fn check_postponed(&self, error: &Error) {
         self.send(Event::CheckPostponed { why: error.to_string() });
     }
@@ -156,8 +166,8 @@ impl Telemetry {
 
 /// Records events in the order in which they happened.
 ///
-/// A recorder or subscriber that panics costs the event at which it panicked. Gauges are right again with the next
-/// event at the latest.
+/// If a recorder or subscriber panics, only the event at which it panicked is lost. The gauges are correct again after
+/// the next event at the latest.
 async fn record_events(
     mut events: mpsc::Receiver<Event>,
     progress: Arc<Progress>,
@@ -165,29 +175,57 @@ async fn record_events(
     gauges: Arc<GaugeState>,
     election_labels: ElectionLabels,
 ) {
-    let table = Name::clone(&source.table);
-    let meter = |facade| Meter::new(Route { source: source.clone(), facade }, Arc::clone(&gauges), election_labels);
-    let mut meters = Facade::ALL.map(meter);
-    let mut tracer = Tracer::new(table);
-    catch_panic(|| meters.iter_mut().for_each(Meter::register));
+    let new_meter = |facade| Meter::new(Route { source: source.clone(), facade }, Arc::clone(&gauges), election_labels);
+    let mut meters = Facade::ALL.map(new_meter);
+    let mut tracer = Tracer::new(Name::clone(&source.table));
+    with_each_meter(&mut meters, Meter::register);
+
     while let Some(event) = events.recv().await {
         progress.begin();
-        let lost = progress.take_unreported();
-        let reported = lost == 0 || catch_panic(|| meters.iter_mut().for_each(|meter| meter.lost(lost)));
-        let warned = lost == 0
-            || catch_panic(|| {
-                tracing::warn!(lost, "events were dropped: a recorder or subscriber is too slow, or panicked");
-            });
-        if !reported {
-            progress.add_unreported(lost);
-        }
-        let metered = catch_panic(|| meters.iter_mut().for_each(|meter| meter.record(&event)));
-        // The panic may have interrupted an update of the gauges.
-        let updated = metered || catch_panic(|| meters.iter_mut().for_each(Meter::update_gauges));
-        let traced = catch_panic(|| tracer.record(&event));
-        if !metered || !traced {
+        let are_losses_reported = report_lost_events(&mut meters, &progress);
+        let is_recorded = record_event(&event, &mut meters, &mut tracer);
+        if !is_recorded {
             progress.add_lost(1);
         }
-        progress.end(reported && warned && metered && updated && traced);
+        progress.end(are_losses_reported && is_recorded);
     }
+}
+
+/// Counts and logs the lost events that are not reported yet. Returns `false` if a recorder or subscriber panicked.
+fn report_lost_events(meters: &mut [Meter], progress: &Progress) -> bool {
+    let lost = progress.take_unreported();
+    if lost == 0 {
+        return true;
+    }
+
+    let is_counted = with_each_meter(meters, |meter| meter.lost(lost));
+    let is_logged = catch_panic(|| {
+        tracing::warn!(lost, "events were dropped: a recorder or subscriber is too slow, or panicked");
+    });
+
+    if !is_counted {
+        progress.add_unreported(lost);
+    }
+    is_counted && is_logged
+}
+
+/// Records one event in the metrics and in the trace. Returns `false` if a recorder or subscriber panicked.
+fn record_event(event: &Event, meters: &mut [Meter], tracer: &mut Tracer) -> bool {
+    let is_metered = with_each_meter(meters, |meter| meter.record(event));
+    if !is_metered {
+        // The panic may have interrupted an update of the gauges.
+        with_each_meter(meters, Meter::update_gauges);
+    }
+
+    let is_traced = catch_panic(|| tracer.record(event));
+    is_metered && is_traced
+}
+
+/// Calls `action` for each meter. If a recorder panics, skips the remaining meters and returns `false`.
+fn with_each_meter(meters: &mut [Meter], action: impl Fn(&mut Meter)) -> bool {
+    catch_panic(|| {
+        for meter in meters {
+            action(meter);
+        }
+    })
 }

@@ -10,21 +10,22 @@ use crate::lease::{FailedRequest, LeaseEvent, LeaseObserver, WriteFailures};
 use crate::store::Key;
 use crate::telemetry::{Event, LockEvent, Name, Telemetry, Warnings};
 
-/// What has been logged about failing requests. Acquisitions that repeat one another share it, so that they log a lasting
-/// failure once.
+/// Remembers which failures of requests were logged. Repeated acquisitions of one lock can share a `FailureLog`, so that
+/// a lasting failure is logged once, and not by each acquisition.
 #[derive(Debug, Default)]
 pub(crate) struct FailureLog {
     warnings: Mutex<Warnings>,
     write_failures: Mutex<WriteFailures>,
 }
 
-/// The observer of one acquisition.
+/// Turns the lease events of one acquisition into telemetry events.
 pub(super) struct LockEvents {
     key: Name,
     telemetry: Telemetry,
     clock: Clock,
     failures: Arc<FailureLog>,
-    /// Since the last successful write. The limit on warnings may have kept it out of the log.
+    /// The latest error since the last successful write. It is logged if the lock is lost, because the rate limit on
+    /// warnings may have kept it out of the log before.
     last_error: Mutex<Option<Box<str>>>,
 }
 
@@ -37,37 +38,49 @@ impl LockEvents {
         self.telemetry.send(Event::Lock { key: Name::clone(&self.key), what });
     }
 
-    fn failed(&self, error: &Error, renewal: bool) {
+    fn report_failure(&self, error: &Error, is_renewal: bool) {
         *self.last_error.lock() = Some(error.to_string().into());
-        let first = self.failures.warnings.lock().failed(error.kind(), self.clock.now());
-        self.send(LockEvent::Failed { kind: error.kind(), why: error.to_string(), renewal, first });
+
+        let kind = error.kind();
+        let should_warn = self.failures.warnings.lock().failed(kind, self.clock.now());
+        self.send(LockEvent::Failed { kind, why: error.to_string(), renewal: is_renewal, first: should_warn });
+    }
+
+    /// Logs that the store responds again, if a warning has said that it fails.
+    fn report_recovery(&self) {
+        let has_warned = self.failures.warnings.lock().recovered();
+        if has_warned {
+            self.send(LockEvent::Recovered);
+        }
     }
 }
 
 impl LeaseObserver for LockEvents {
     fn on_event(&self, event: LeaseEvent<'_>) {
-        let writes_work = {
+        let are_writes_failing = {
             let mut failures = self.failures.write_failures.lock();
             failures.note(&event, || self.clock.now());
-            failures.since().is_none()
+            failures.since().is_some()
         };
+
         match event {
             LeaseEvent::StoreAnswered { has_written } => {
                 if has_written {
                     *self.last_error.lock() = None;
                 }
-                if writes_work && self.failures.warnings.lock().recovered() {
-                    self.send(LockEvent::Recovered);
+                // A successful read is no recovery while writes still fail.
+                if !are_writes_failing {
+                    self.report_recovery();
                 }
             }
-            LeaseEvent::Acquired(acquired) => self.send(LockEvent::Acquired { token: acquired.state.token() }),
+            LeaseEvent::Acquired(acquired) => self.send(LockEvent::Acquired { fencing_token: acquired.state.token() }),
             LeaseEvent::Ended { state, reason } => {
                 let last_error = self.last_error.lock().take();
                 self.send(LockEvent::Ended { reason, held: state.held_for(), last_error });
             }
             LeaseEvent::Released { outcome } => self.send(LockEvent::Released { outcome }),
-            LeaseEvent::Failed { error, request } => self.failed(error, request == FailedRequest::Heartbeat),
-            LeaseEvent::Obstacle(Some(error)) => self.failed(error, false),
+            LeaseEvent::Failed { error, request } => self.report_failure(error, request == FailedRequest::Heartbeat),
+            LeaseEvent::Obstacle(Some(error)) => self.report_failure(error, false),
             LeaseEvent::Observed { .. }
             | LeaseEvent::Obstacle(None)
             | LeaseEvent::MayClaim(_)

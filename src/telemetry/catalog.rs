@@ -11,6 +11,8 @@
 //!   lateness on the first. A run that an operator requests is never late.
 //! - A run is `interrupted` if its leader crashed or lost the lease.
 
+use smallvec::SmallVec;
+
 use super::event::{CALLBACKS, MISSED, Name, RUN_OUTCOMES};
 use super::facade::{Counter, Facade, Gauge, Histogram, Key, Kind, Series, Text, Unit};
 use super::former_names;
@@ -24,9 +26,9 @@ use crate::store::Op;
 enum LabelValues {
     Reasons,
     Outcomes,
-    /// The kinds of failed requests.
+    /// The error kinds of failed requests.
     RequestKinds,
-    /// The same, and the kinds of unusable records.
+    /// The error kinds of failed requests and of unusable records.
     StoreKinds,
     Ops,
     Callbacks,
@@ -56,13 +58,13 @@ impl LabelValues {
     }
 }
 
-/// What a metric belongs to.
+/// Whether a metric describes a client, an election or a job. The scope decides which labels the metric has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Client,
-    /// It has the label `name`.
+    /// The metric has the label `name`.
     Election,
-    /// It has the labels `name` and `job_name`. Prometheus has a label `job` of its own.
+    /// The metric has the labels `name` and `job_name`. The second is not called `job`, because Prometheus sets that label.
     Job,
 }
 
@@ -81,7 +83,7 @@ pub(super) struct Metric {
     kind: Kind,
     name: &'static str,
     scope: Scope,
-    /// A label of this metric alone.
+    /// The name and the possible values of the label that this metric has in addition to the labels of its scope.
     label: Option<(&'static str, LabelValues)>,
     unit: Unit,
     help: &'static str,
@@ -162,11 +164,11 @@ catalog! {
 #[derive(Debug, Clone)]
 pub(crate) struct MetricSource {
     pub(crate) table: Name,
-    /// Whether it also records under deprecated names.
+    /// Whether the client also records its metrics under their deprecated names.
     pub(crate) former_names: bool,
 }
 
-/// Whose metrics a meter records, and through which version of `metrics`.
+/// The client whose metrics a meter records, and the version of the crate `metrics` that the meter reports to.
 #[derive(Debug, Clone)]
 pub(super) struct Route {
     pub(super) source: MetricSource,
@@ -183,12 +185,24 @@ pub(super) struct MetricLabels<'a> {
 
 impl Metric {
     fn key<'a>(self, name: &'static str, labels: MetricLabels<'a>, value: Option<&'static str>) -> Key<'a> {
-        let election = labels.name.filter(|_| self.scope != Scope::Client).map(|name| ("name", Text::Shared(name)));
-        let job = labels.job.filter(|_| self.scope == Scope::Job).map(|job| ("job_name", Text::Shared(job)));
-        let own = self.label.zip(value).map(|((label, _), value)| (label, Text::Fixed(value)));
-        // Elections with the same name in two tables are unrelated.
-        let table = Some(("table", Text::Shared(&labels.route.source.table)));
-        Key { name, labels: [election, job, own, table].into_iter().flatten().collect() }
+        let mut pairs = SmallVec::new();
+        if self.scope != Scope::Client
+            && let Some(election) = labels.name
+        {
+            pairs.push(("name", Text::Shared(election)));
+        }
+        if self.scope == Scope::Job
+            && let Some(job) = labels.job
+        {
+            pairs.push(("job_name", Text::Shared(job)));
+        }
+        if let (Some((label, _)), Some(value)) = (self.label, value) {
+            pairs.push((label, Text::Fixed(value)));
+        }
+
+        // Every series has the label `table`, because elections with the same name in two tables are unrelated.
+        pairs.push(("table", Text::Shared(&labels.route.source.table)));
+        Key { name, labels: pairs }
     }
 
     fn is_of_group(self) -> bool {
@@ -196,7 +210,7 @@ impl Metric {
     }
 
     fn former_name(self, labels: MetricLabels<'_>) -> Option<&'static str> {
-        former_names::of_metric(self.name).filter(|_| labels.route.source.former_names)
+        if labels.route.source.former_names { former_names::of_metric(self.name) } else { None }
     }
 
     fn series<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Series<'a> {
@@ -217,13 +231,15 @@ impl Metric {
     }
 
     fn describe(self, labels: MetricLabels<'_>) {
-        let former = self.former_name(labels).map(|name| (name, format!("Deprecated: use {}", self.name)));
-        for (name, help) in [(self.name, self.help.to_owned())].into_iter().chain(former) {
-            labels.route.facade.describe(name, self.kind, self.unit, help);
+        let facade = labels.route.facade;
+        facade.describe(self.name, self.kind, self.unit, self.help.to_owned());
+        if let Some(former_name) = self.former_name(labels) {
+            facade.describe(former_name, self.kind, self.unit, format!("Deprecated: use {}", self.name));
         }
     }
 
-    /// Creates all its series by adding 0: another client of this process may already have the same ones.
+    /// Creates all series of this metric. It adds 0 to them instead of setting them to 0, because another client of this
+    /// process may already have recorded values in the same series.
     fn register(self, labels: MetricLabels<'_>) {
         let values: Vec<_> = match self.label {
             Some((_, values)) => values.all().into_iter().map(Some).collect(),
@@ -242,32 +258,42 @@ impl Metric {
 /// Describes all metrics, and creates the series of a client.
 pub(super) fn register_client(route: &Route) {
     let labels = MetricLabels { route, name: None, job: None };
-    ALL.iter().for_each(|metric| metric.describe(labels));
-    ALL.iter().filter(|metric| metric.scope == Scope::Client).for_each(|metric| metric.register(labels));
+    for metric in ALL {
+        metric.describe(labels);
+    }
+    register_where(labels, |metric| metric.scope == Scope::Client);
 }
 
 /// Creates the series of an election.
 pub(super) fn register_election(labels: MetricLabels<'_>) {
-    let has_series = |metric: &&Metric| match metric.name {
-        // One number for several elections means nothing.
+    register_where(labels, |metric| match metric.name {
+        // Without the label `name`, all elections would share one series, whose value would be meaningless.
         name if name == FENCING_TOKEN.name || name == OPERATOR_PAUSED.name => labels.name.is_some(),
-        // Most elections have no schedule.
+        // `register_job` creates this series, because most elections have no schedule.
         name if name == JOB_CLOCK_ERROR.name => false,
         _ => metric.scope == Scope::Election && !metric.is_of_group(),
-    };
-    ALL.iter().filter(has_series).for_each(|metric| metric.register(labels));
+    });
 }
 
 /// Creates the series of a group of shards.
 pub(super) fn register_group(labels: MetricLabels<'_>) {
-    ALL.iter().filter(|metric| metric.is_of_group()).for_each(|metric| metric.register(labels));
+    register_where(labels, |metric| metric.is_of_group());
 }
 
-/// Creates the series of a scheduled job, and that of its schedule.
+/// Creates the series of a scheduled job, and the clock error series of the job's schedule.
 pub(super) fn register_job(labels: MetricLabels<'_>) {
     JOB_CLOCK_ERROR.register(labels);
-    // Without names there are no gauges: one number for the jobs of several elections means nothing.
-    let has_series =
-        |metric: &&Metric| metric.scope == Scope::Job && (labels.name.is_some() || metric.kind != Kind::Gauge);
-    ALL.iter().filter(has_series).for_each(|metric| metric.register(labels));
+
+    // Without the label `name`, jobs have no gauges, because jobs of several elections would overwrite each other's values.
+    let has_gauges = labels.name.is_some();
+    register_where(labels, |metric| metric.scope == Scope::Job && (has_gauges || metric.kind != Kind::Gauge));
+}
+
+/// Creates the series of each metric that `is_selected` accepts.
+fn register_where(labels: MetricLabels<'_>, is_selected: impl Fn(&Metric) -> bool) {
+    for metric in ALL {
+        if is_selected(metric) {
+            metric.register(labels);
+        }
+    }
 }

@@ -1,4 +1,12 @@
 //! The events that metrics and traces are made of.
+//!
+//! Some fields mean the same in many events:
+//!
+//! - `name` is the name of the election, or of the group of shards.
+//! - `why` is the reason, as text for the log.
+//! - `first`, where it is a `bool`, says that the event is logged as a warning. It is `false` for the repetitions that the
+//!   limits in `warnings.rs` reduce to debug events.
+//! - `renewal` says that the failed request was a heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +38,8 @@ pub(crate) const MISSED: [&str; 4] = ["overlap", "late", "paused", "rescheduled"
 
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
-    /// Records nothing. It is dropped when all earlier events are recorded.
+    /// A marker that records nothing. The telemetry thread drops it after recording all earlier events, which wakes the
+    /// caller that waits for the guard's completion.
     Flush {
         _until: Arc<CompletionGuard>,
     },
@@ -48,11 +57,11 @@ pub(crate) enum Event {
     TableExpires {
         attribute: String,
     },
-    /// The table was changed, and can no longer keep a second holder out.
+    /// The table was changed, and no longer guarantees mutual exclusion.
     TableIncompatible {
         why: String,
     },
-    /// A provider failed. Requests use the previous credentials while they are valid.
+    /// The credentials provider failed. Requests use the previous credentials while they are valid.
     CredentialsFailed {
         why: String,
     },
@@ -89,7 +98,7 @@ pub(crate) enum Event {
         name: Name,
         paused: bool,
     },
-    /// The table has shown that an operator has paused the election, or no longer shows that.
+    /// An operator's pause of the election has begun or ended. `is_confirmed` is `true` while the record shows the pause.
     OperatorPause {
         name: Name,
         is_confirmed: bool,
@@ -118,6 +127,7 @@ pub(crate) enum Event {
     Elected {
         name: Name,
         owner: Arc<str>,
+        /// The fencing token of the new term.
         token: u64,
     },
     Ended {
@@ -145,9 +155,11 @@ pub(crate) enum Event {
     Recovered {
         name: Name,
     },
+    /// The leader had to read the record, because too many of its writes had no response.
     ForcedRead {
         name: Name,
     },
+    /// The result of a write that had no response was found out later.
     Ambiguous {
         name: Name,
         resolved: &'static str,
@@ -161,6 +173,7 @@ pub(crate) enum Event {
         name: Name,
         why: String,
     },
+    /// This process has become a follower.
     Follower {
         name: Name,
     },
@@ -168,6 +181,7 @@ pub(crate) enum Event {
         name: Name,
         leader: Option<String>,
     },
+    /// The election had no leader for `time`.
     Leaderless {
         name: Name,
         time: Duration,
@@ -183,6 +197,7 @@ pub(crate) enum Event {
     Aborting {
         name: Name,
     },
+    /// The record has the fencing token `found`, although this client has seen the larger `floor` before.
     TokenRegressed {
         name: Name,
         floor: u64,
@@ -191,7 +206,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// The election it belongs to.
+    /// The name of the election, if this event is about the election itself and not about one of its jobs.
     pub(super) fn election(&self) -> Option<&Name> {
         match self {
             Self::Registered { name }
@@ -235,23 +250,23 @@ impl Event {
 
 #[derive(Debug, Clone)]
 pub(crate) enum LockEvent {
-    Acquired { token: u64 },
+    Acquired { fencing_token: u64 },
     Ended { reason: EndReason, held: Duration, last_error: Option<Box<str>> },
     Released { outcome: ReleaseOutcome },
     Failed { kind: ErrorKind, why: String, renewal: bool, first: bool },
     Recovered,
 }
 
-/// What the record of a scheduled job shows. Times are in seconds since 1970.
+/// The values of a scheduled job's gauges, taken from the job's record. Times are in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct JobGauges {
-    /// When the job is due next. 0: it is paused.
+    /// When the job is due next, or 0 if the job is paused.
     pub(crate) next_run: f64,
-    /// When its last successful run ended. 0: none is known.
+    /// When the job's last successful run ended, or 0 if no such run is known.
     pub(crate) last_success: f64,
-    /// Runs in a row that have not succeeded.
+    /// The number of consecutive runs that have not succeeded.
     pub(crate) failures: u32,
-    /// It has missed an occurrence, and no run has succeeded since.
+    /// Whether the job has missed an occurrence, and no run has succeeded since.
     pub(crate) is_behind: bool,
     pub(crate) is_paused: bool,
 }
@@ -259,33 +274,33 @@ pub(crate) struct JobGauges {
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "schedule"), expect(dead_code, reason = "only schedules have jobs"))]
 pub(crate) enum JobEvent {
-    /// A schedule has got the job.
+    /// The job was added to a schedule of this client.
     Registered,
     Removed,
-    /// Other schedulers read its expression differently.
+    /// Other cron implementations interpret the job's expression differently, so it may not mean what the user expects.
     Doubtful {
         why: &'static str,
     },
-    /// It has taken over the record of this name.
+    /// The job was renamed, and has taken over the record of the job `former`.
     Replaces {
         former: String,
     },
-    /// The leader guesses that it replaces the job of this name.
+    /// The leader guesses that the job is the removed job `former` under a new name. `effects` says what the job inherits.
     Guessed {
         former: String,
         effects: String,
     },
-    /// The leader guesses that these jobs replace those, without knowing which is which.
+    /// The leader guesses that the new `jobs` replace the removed jobs `former`, but can't tell which job replaces which.
     Grouped {
         jobs: String,
         former: String,
         effects: String,
     },
-    /// It is new, and waits for the runs of removed jobs.
+    /// The job is new, and waits for the runs of removed jobs, because it may be one of those jobs under a new name.
     StandsBy {
         until: String,
     },
-    /// Its record is from the future.
+    /// A leader whose clock was ahead has written the job's record, so the job does not run before `until`.
     Ahead {
         until: String,
     },
@@ -299,24 +314,24 @@ pub(crate) enum JobEvent {
     Recorded(JobGauges),
     Started {
         run: String,
-        /// The time since it was due, for the first attempt at an occurrence.
+        /// The time since the occurrence was due. Only the first attempt at an occurrence has this.
         late: Option<Duration>,
     },
-    /// What becomes of the run follows.
+    /// An attempt has failed. A later event says whether the run is retried or has ended.
     AttemptFailed {
         run: String,
         why: String,
     },
-    /// The record showed an attempt as started, but it has not begun, and now waits again.
+    /// The record showed an attempt as started, but the attempt never began, so its run is waiting again.
     Postponed {
         run: String,
     },
     /// A run waits for its next attempt.
     Retried {
         run: String,
-        /// `None` if its leader has not finished it.
+        /// The error of the last attempt, or `None` if that attempt was interrupted.
         why: Option<String>,
-        /// When its backoff ends.
+        /// When the backoff before the next attempt ends.
         until: String,
         first: bool,
     },
@@ -324,9 +339,9 @@ pub(crate) enum JobEvent {
         run: String,
         /// One of [`RUN_OUTCOMES`].
         outcome: &'static str,
-        /// `None` for an interrupted run: nobody knows when it ended.
+        /// The duration of the last attempt, or `None` for an interrupted run, whose end time is unknown.
         took: Option<Duration>,
-        /// Why it has not succeeded. `None` if it has, and if it made way for a newer one.
+        /// Why the run failed or was interrupted. `None` if the run succeeded or was cancelled.
         why: Option<String>,
         first: bool,
     },
@@ -343,9 +358,9 @@ pub(crate) enum JobEvent {
         first: bool,
     },
     Recovered,
-    /// The clock of this process differs from the store's by so many seconds, and jobs follow the store's.
+    /// The wall clock of this host differs from the store's clock, so jobs are scheduled by the store's clock.
     ClockCorrected {
-        /// 0: it is right again.
+        /// How many seconds this host's clock is ahead. Negative if it is behind, and 0 if the clocks agree again.
         ahead: f64,
         first: bool,
     },
@@ -368,7 +383,8 @@ pub(crate) struct ShardGauges {
     pub(crate) map_bytes: usize,
 }
 
-/// What happens to a member of a group. Shards are counted together, since an event for each would fill the queue.
+/// An event of one member of a group. One event covers `number` shards or members, because an event for each shard would
+/// fill the queue.
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "shards"), expect(dead_code, reason = "only groups have shards"))]
 pub(crate) enum ShardEvent {

@@ -1,13 +1,13 @@
 //! The versions of the `metrics` crate that this crate reports to.
 //!
-//! Each version has its own global recorder. An application installs one of them, and nothing would tell it that a
-//! library reports to the other one: its scrapes would just be empty. So every series is reported to both.
+//! Each version has its own global recorder, and an application installs only one of them. If this crate reported to the
+//! other version, the application's scrapes would be empty, without any error. So every series is reported to both.
 
 use smallvec::SmallVec;
 
 use super::event::Name;
 
-/// The target by which recorders may filter.
+/// The target in the metadata of every metric. Recorders may filter by it, so it must not change.
 const TARGET: &str = "dynamo_elector::telemetry::catalog";
 
 #[derive(Debug, Clone, Copy)]
@@ -70,14 +70,14 @@ impl Facade {
     }
 }
 
-/// The value of a label. Neither kind is copied.
+/// The value of a label. Both variants are passed to the recorder without copying the text.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Text<'a> {
     Fixed(&'static str),
     Shared(&'a Name),
 }
 
-/// Names one series.
+/// The metric name and the labels that identify one series.
 pub(super) struct Key<'a> {
     pub(super) name: &'static str,
     pub(super) labels: SmallVec<[(&'static str, Text<'a>); 4]>,
@@ -85,7 +85,8 @@ pub(super) struct Key<'a> {
 
 /// One series, and its copy under a deprecated name if that is exported.
 ///
-/// The recorder is asked at each use, since a handle taken before a recorder is installed records nothing.
+/// Each use gets a new handle from the current recorder, because a handle from before the application has installed its
+/// recorder would never record anything.
 pub(super) struct Series<'a> {
     pub(super) facade: Facade,
     pub(super) key: Key<'a>,

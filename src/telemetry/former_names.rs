@@ -18,7 +18,7 @@ pub(super) fn of_metric(name: &'static str) -> Option<&'static str> {
     })
 }
 
-/// The value of a label, as the former metrics have it.
+/// The former spelling of a label's value, which the metrics with former names keep using.
 pub(super) fn of_value(value: &'static str) -> &'static str {
     match value {
         "handed_off" => "handed_over",

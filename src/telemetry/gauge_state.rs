@@ -7,7 +7,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::event::{Event, JobEvent, JobGauges, LockEvent, Name};
 
-/// Updated where events are sent, read by the telemetry thread. No user code runs under its lock.
+/// The senders of events update this state, and the telemetry thread reads it. No user code runs under its lock, so the
+/// keeper may take that lock (R10).
 #[derive(Debug, Default)]
 pub(super) struct GaugeState {
     current: Mutex<Current>,
@@ -21,10 +22,11 @@ struct Current {
     locks_held: u32,
 }
 
-/// All candidates that one client has in one election. Usually there is one.
+/// The combined state of all candidates that one client has in one election. Usually the client has one candidate.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ElectionState {
     candidates: u32,
+    /// How many of the candidates lead.
     pub(super) leading: u32,
     /// A term has had a planned end, and its lease is not released yet.
     pub(super) draining: bool,
@@ -44,7 +46,8 @@ impl GaugeState {
             Event::Registered { name } => self.change(name, |election| election.candidates += 1),
             Event::Elected { name, .. } => self.change(name, |election| election.leading += 1),
             Event::Ended { name, reason, .. } => self.change(name, |election| {
-                (election.leading, election.draining) = (election.leading.saturating_sub(1), reason.is_planned());
+                election.leading = election.leading.saturating_sub(1);
+                election.draining = reason.is_planned();
             }),
             Event::Released { name, .. } => self.change(name, |election| election.draining = false),
             Event::Paused { name, paused } => self.change(name, |election| election.paused = *paused),
@@ -71,13 +74,22 @@ impl GaugeState {
     fn change_job(&self, name: &Name, job: &Name, what: &JobEvent) {
         let jobs = &mut self.current().jobs;
         match what {
-            JobEvent::Registered => _ = jobs.entry(Name::clone(name)).or_default().entry(Name::clone(job)).or_default(),
-            JobEvent::Removed => _ = jobs.get_mut(name).and_then(|jobs| jobs.remove(job)),
+            JobEvent::Registered => {
+                let election_jobs = jobs.entry(Name::clone(name)).or_default();
+                election_jobs.entry(Name::clone(job)).or_default();
+            }
+            JobEvent::Removed => {
+                if let Some(election_jobs) = jobs.get_mut(name) {
+                    election_jobs.remove(job);
+                }
+            }
             JobEvent::Recorded(gauges) => {
-                // The last run of a removed job must not bring its gauges back.
+                // Only registered jobs are updated, so that the last run of a removed job does not bring its gauges back.
                 if let Some(known) = jobs.get_mut(name).and_then(|jobs| jobs.get_mut(job)) {
-                    // A leader of an earlier release keeps the latest runs only.
-                    *known = JobGauges { last_success: gauges.last_success.max(known.last_success), ..*gauges };
+                    // A leader that runs an earlier release keeps only the latest runs in the record, so the record may
+                    // have lost the last success.
+                    let last_success = gauges.last_success.max(known.last_success);
+                    *known = JobGauges { last_success, ..*gauges };
                 }
             }
             _ => {}
@@ -89,31 +101,32 @@ impl GaugeState {
         if !current.elections.contains_key(name) {
             current.elections.insert(Name::clone(name), ElectionState::default());
         }
-        if let Some(election) = current.elections.get_mut(name) {
-            change(election);
-            // A service may build electors for more and more names: those without a candidate must not pile up.
-            if election.candidates == 0 && election.leading == 0 {
-                current.elections.remove(name);
-                current.jobs.remove(name);
-            }
+        let Some(election) = current.elections.get_mut(name) else { return };
+        change(election);
+
+        // A service may keep building electors with new names. Elections without a candidate are removed, so that these
+        // maps do not grow without bound.
+        if election.candidates == 0 && election.leading == 0 {
+            current.elections.remove(name);
+            current.jobs.remove(name);
         }
     }
 
-    /// `None` if this client has no candidate in the election (any more).
+    /// Returns `None` if this client currently has no candidate in the election `name`.
     pub(super) fn election(&self, name: &Name) -> Option<ElectionState> {
         self.current().elections.get(name).copied()
     }
 
-    pub(super) fn names(&self) -> Vec<Name> {
+    pub(super) fn election_names(&self) -> Vec<Name> {
         self.current().elections.keys().cloned().collect()
     }
 
-    /// `None` if this client has no schedule with the job (any more).
+    /// Returns `None` if no schedule of this client currently has the job.
     pub(super) fn job(&self, name: &Name, job: &Name) -> Option<JobGauges> {
         self.current().jobs.get(name)?.get(job).copied()
     }
 
-    /// All scheduled jobs, each with its election.
+    /// All scheduled jobs, as pairs of the election's name and the job's name.
     pub(super) fn jobs(&self) -> Vec<(Name, Name)> {
         let current = self.current();
         let jobs = current.jobs.iter().flat_map(|(name, jobs)| jobs.keys().map(move |job| (name, job)));

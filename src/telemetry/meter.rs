@@ -9,18 +9,21 @@ use super::event::{ElectionLabels, Event, JobEvent, JobGauges, LockEvent, Name, 
 use super::facade::Gauge;
 use super::gauge_state::{ElectionState, GaugeState};
 
-/// Belongs to the telemetry thread, which has one for each version of `metrics`: their recorders change independently.
+/// Records events through one version of the crate `metrics`. The telemetry thread has one meter for each version, because
+/// the recorder of each version can change independently.
 pub(super) struct Meter {
     route: Route,
     gauges: Arc<GaugeState>,
     election_labels: ElectionLabels,
-    /// The address of the recorder that has `reported` and `locks_held`.
+    /// The address of the recorder to which the three `reported_` values below were reported.
     recorder: Option<usize>,
-    /// What this client has added to the gauges so far. Other clients of the process may add to the same ones.
-    reported: BTreeMap<Name, ElectionState>,
-    /// What this client has set the gauges of scheduled jobs to.
-    jobs: BTreeMap<Name, BTreeMap<Name, JobGauges>>,
-    locks_held: u32,
+    /// The amounts that this client has added to the gauges of each election so far. The meter adds differences instead
+    /// of setting values, because other clients of the process may add to the same gauges.
+    reported_elections: BTreeMap<Name, ElectionState>,
+    /// The values to which this client has set the gauges of scheduled jobs, by election and job.
+    reported_jobs: BTreeMap<Name, BTreeMap<Name, JobGauges>>,
+    /// The amount that this client has added to the gauge of held locks so far.
+    reported_locks_held: u32,
     watchdog_ages: WatchdogAges,
 }
 
@@ -54,9 +57,9 @@ impl Meter {
             gauges,
             election_labels,
             recorder: None,
-            reported: BTreeMap::new(),
-            jobs: BTreeMap::new(),
-            locks_held: 0,
+            reported_elections: BTreeMap::new(),
+            reported_jobs: BTreeMap::new(),
+            reported_locks_held: 0,
             watchdog_ages: WatchdogAges::default(),
         }
     }
@@ -66,20 +69,24 @@ impl Meter {
     /// An application may install its recorder after it has built the client.
     pub(super) fn register(&mut self) {
         let address = self.route.facade.recorder();
-        if self.recorder != Some(address) {
-            self.recorder = Some(address);
-            self.reported.clear();
-            self.jobs.clear();
-            self.locks_held = 0;
-            catalog::register_client(&self.route);
-            self.update_gauges();
+        if self.recorder == Some(address) {
+            return;
         }
+
+        // The new recorder has none of the values that were reported so far.
+        self.recorder = Some(address);
+        self.reported_elections.clear();
+        self.reported_jobs.clear();
+        self.reported_locks_held = 0;
+
+        catalog::register_client(&self.route);
+        self.update_gauges();
     }
 
-    /// Counts lost events. The gauges get what those events had changed.
+    /// Counts lost events, and updates all gauges, because the lost events may have changed any of them.
     pub(super) fn lost(&mut self, events: u64) {
         self.register();
-        catalog::EVENTS_DROPPED.counter(client(&self.route), None).increment(events);
+        catalog::EVENTS_DROPPED.counter(client_labels(&self.route), None).increment(events);
         self.update_gauges();
     }
 
@@ -94,91 +101,111 @@ impl Meter {
         self.count(event);
     }
 
+    /// Brings the gauges of all elections, jobs and locks in line with [`GaugeState`]. This includes elections and jobs that
+    /// no longer exist, whose gauges return to 0.
     pub(super) fn update_gauges(&mut self) {
-        let mut names = self.gauges.names();
-        names.extend(self.reported.keys().cloned());
-        for name in names {
+        let mut elections = self.gauges.election_names();
+        elections.extend(self.reported_elections.keys().cloned());
+        for name in elections {
             self.update_election(&name);
         }
-        let reported = self.jobs.iter().flat_map(|(name, jobs)| jobs.keys().map(|job| (name.clone(), job.clone())));
-        for (name, job) in reported.chain(self.gauges.jobs()).collect::<BTreeSet<_>>() {
+
+        let reported_jobs =
+            self.reported_jobs.iter().flat_map(|(name, jobs)| jobs.keys().map(|job| (name.clone(), job.clone())));
+        let jobs: BTreeSet<_> = reported_jobs.chain(self.gauges.jobs()).collect();
+        for (name, job) in jobs {
             self.update_job(&name, &job);
         }
+
         self.update_locks();
     }
 
     fn update_election(&mut self, name: &Name) {
         let current = self.gauges.election(name);
         let route = self.route.clone();
-        let labels = labels(&route, self.election_labels, name);
-        if !self.reported.contains_key(name) {
+        let labels = labels_for(&route, self.election_labels, name);
+
+        if !self.reported_elections.contains_key(name) {
             if current.is_none() {
                 return;
             }
             catalog::register_election(labels);
         }
-        let reported = self.reported.entry(Name::clone(name)).or_default();
+
+        let reported = self.reported_elections.entry(Name::clone(name)).or_default();
         let state = current.unwrap_or_default();
-        update(&mut reported.leading, state.leading, || catalog::MASTER_STATUS.gauge(labels, None));
-        update(&mut reported.draining, state.draining, || catalog::DRAINING.gauge(labels, None));
-        update(&mut reported.paused, state.paused, || catalog::PAUSED.gauge(labels, None));
-        // In a series for several elections, the pause of one would silence the alerts of all.
+        add_difference(&mut reported.leading, state.leading, || catalog::MASTER_STATUS.gauge(labels, None));
+        add_difference(&mut reported.draining, state.draining, || catalog::DRAINING.gauge(labels, None));
+        add_difference(&mut reported.paused, state.paused, || catalog::PAUSED.gauge(labels, None));
+        // Without the label `name`, all elections would share this series, and the pause of one election would silence the
+        // alerts of all.
         if labels.name.is_some() {
             let gauge = || catalog::OPERATOR_PAUSED.gauge(labels, None);
-            update(&mut reported.operator_paused, state.operator_paused, gauge);
+            add_difference(&mut reported.operator_paused, state.operator_paused, gauge);
         }
+
         if current.is_none() {
-            self.reported.remove(name);
-            self.jobs.remove(name);
-            self.watchdog(name, None);
+            self.reported_elections.remove(name);
+            self.reported_jobs.remove(name);
+            self.set_watchdog_age(name, None);
         }
     }
 
     fn update_job(&mut self, name: &Name, job: &Name) {
-        let known = self.gauges.job(name, job);
-        if known.is_none() && !self.jobs.get(name).is_some_and(|jobs| jobs.contains_key(job)) {
+        let current = self.gauges.job(name, job);
+        let was_reported = self.reported_jobs.get(name).is_some_and(|jobs| jobs.contains_key(job));
+        if current.is_none() && !was_reported {
             return;
         }
-        // A removed job must not look overdue.
-        let current = known.unwrap_or_default();
+
         let route = self.route.clone();
-        let labels = MetricLabels { job: Some(job), ..labels(&route, self.election_labels, name) };
-        let jobs = self.jobs.entry(Name::clone(name)).or_default();
-        if !jobs.contains_key(job) {
+        let labels = MetricLabels { job: Some(job), ..labels_for(&route, self.election_labels, name) };
+        let reported_jobs = self.reported_jobs.entry(Name::clone(name)).or_default();
+        if !was_reported {
             catalog::register_job(labels);
         }
-        let reported = jobs.entry(Name::clone(job)).or_default();
-        if *reported != current && labels.name.is_some() {
-            catalog::JOB_NEXT_RUN.gauge(labels, None).set(current.next_run);
-            catalog::JOB_LAST_SUCCESS.gauge(labels, None).set(current.last_success);
-            catalog::JOB_FAILURES.gauge(labels, None).set(current.failures);
-            catalog::JOB_BEHIND.gauge(labels, None).set(u8::from(current.is_behind));
-            catalog::JOB_PAUSED.gauge(labels, None).set(u8::from(current.is_paused));
+
+        // The gauges of a removed job are set to 0, so that the job does not look overdue.
+        let values = current.unwrap_or_default();
+        let reported = reported_jobs.entry(Name::clone(job)).or_default();
+        if *reported != values && labels.name.is_some() {
+            catalog::JOB_NEXT_RUN.gauge(labels, None).set(values.next_run);
+            catalog::JOB_LAST_SUCCESS.gauge(labels, None).set(values.last_success);
+            catalog::JOB_FAILURES.gauge(labels, None).set(values.failures);
+            catalog::JOB_BEHIND.gauge(labels, None).set(u8::from(values.is_behind));
+            catalog::JOB_PAUSED.gauge(labels, None).set(u8::from(values.is_paused));
         }
-        *reported = current;
-        if known.is_none() {
-            jobs.remove(job);
+        *reported = values;
+
+        if current.is_none() {
+            reported_jobs.remove(job);
         }
     }
 
     fn update_locks(&mut self) {
         let current = self.gauges.locks_held();
-        update(&mut self.locks_held, current, || catalog::LOCKS_HELD.gauge(client(&self.route), None));
+        let gauge = || catalog::LOCKS_HELD.gauge(client_labels(&self.route), None);
+        add_difference(&mut self.reported_locks_held, current, gauge);
     }
 
-    /// Elections without labels share one gauge. It shows the highest age, so that one blocked runtime is not hidden by
-    /// many others.
-    fn watchdog(&mut self, name: &Name, age: Option<Duration>) {
-        let labels = labels(&self.route, self.election_labels, name);
+    /// Sets the watchdog age of an election, or clears it for `None`.
+    ///
+    /// Elections without the label `name` share one gauge. That gauge shows the highest age, so that healthy runtimes do not
+    /// hide a blocked one.
+    fn set_watchdog_age(&mut self, name: &Name, age: Option<Duration>) {
+        let labels = labels_for(&self.route, self.election_labels, name);
         self.watchdog_ages.set(name, age);
         let age = if labels.name.is_some() { age.unwrap_or_default() } else { self.watchdog_ages.highest() };
         catalog::WATCHDOG_AGE.gauge(labels, None).set(age.as_secs_f64());
     }
 
+    /// Records `event` in the counters and histograms, and in the gauges that do not follow [`GaugeState`].
     fn count(&mut self, event: &Event) {
-        let (route, election_labels) = (self.route.clone(), self.election_labels);
-        let labels = |name| labels(&route, election_labels, name);
-        let client = client(&route);
+        let route = self.route.clone();
+        let election_labels = self.election_labels;
+        let labels = |name| labels_for(&route, election_labels, name);
+        let client = client_labels(&route);
+
         match event {
             Event::Requests { op, count, units } => count_requests(client, op.as_str(), *count, *units),
             Event::Lock { what, .. } => self.count_lock(what),
@@ -219,14 +246,14 @@ impl Meter {
             Event::Follower { name } => catalog::TRANSITIONS.counter(labels(name), Some("follower")).increment(1),
             Event::Stopped { name } => {
                 catalog::TRANSITIONS.counter(labels(name), Some("stopped")).increment(1);
-                self.watchdog(name, None);
+                self.set_watchdog_age(name, None);
             }
             Event::Leaderless { name, time } => catalog::NO_LEADER.histogram(labels(name)).record(time.as_secs_f64()),
             Event::TokenRegressed { name, .. } => catalog::TOKEN_REGRESSIONS.counter(labels(name), None).increment(1),
             Event::CallbackFailed { name, callback, .. } => {
                 catalog::CALLBACK_FAILURES.counter(labels(name), Some(callback)).increment(1);
             }
-            Event::Watchdog { name, age } => self.watchdog(name, Some(*age)),
+            Event::Watchdog { name, age } => self.set_watchdog_age(name, Some(*age)),
             Event::Flush { .. }
             | Event::Registered { .. }
             | Event::Gone { .. }
@@ -247,10 +274,11 @@ impl Meter {
         }
     }
 
-    /// Locks have no label for their key: there may be as many keys as orders or files.
+    /// The metrics of locks have no label for the key, because a program may have a key for each order or file.
     fn count_lock(&mut self, what: &LockEvent) {
         self.update_locks();
-        let client = client(&self.route);
+
+        let client = client_labels(&self.route);
         match what {
             LockEvent::Acquired { .. } => catalog::LOCKS_ACQUIRED.counter(client, None).increment(1),
             LockEvent::Ended { reason, .. } => {
@@ -269,8 +297,8 @@ impl Meter {
 
 fn count_requests(client: MetricLabels<'_>, operation: &'static str, count: u64, units: f64) {
     catalog::REQUESTS.counter(client, Some(operation)).increment(count);
-    // Counters are whole numbers, but an eventually consistent read costs half a unit. `rate()` works for a gauge that
-    // only rises, too.
+    // The capacity units are a gauge, because counters are whole numbers and an eventually consistent read costs half a
+    // unit. Prometheus' `rate()` also works for a gauge that only rises.
     catalog::CAPACITY_UNITS.gauge(client, Some(operation)).increment(units);
 }
 
@@ -315,7 +343,7 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
     let add = |metric: catalog::Metric, number: usize| metric.counter(labels, None).increment(number as u64);
     match what {
         ShardEvent::Gauges(gauges) => {
-            // Each time, since a recorder may have been installed meanwhile.
+            // The series are registered at each update, because a new recorder may have been installed since the last one.
             catalog::register_group(labels);
             for (metric, value) in [
                 (catalog::SHARDS, gauges.shards),
@@ -347,21 +375,30 @@ fn count_shards(labels: MetricLabels<'_>, what: &ShardEvent) {
     }
 }
 
-/// Adds to a gauge what has changed. `reported` follows afterwards, since a recorder that panics has not taken the
-/// change.
-fn update<'a, T: Copy + PartialEq + Into<f64>>(reported: &mut T, current: T, gauge: impl FnOnce() -> Gauge<'a>) {
+/// Adds the difference between `current` and `reported` to a gauge. `reported` is updated last, so that the difference is
+/// added again later if the recorder panics.
+fn add_difference<'a, T: Copy + PartialEq + Into<f64>>(
+    reported: &mut T,
+    current: T,
+    gauge: impl FnOnce() -> Gauge<'a>,
+) {
     if *reported != current {
         gauge().increment(current.into() - (*reported).into());
         *reported = current;
     }
 }
 
-fn client(route: &Route) -> MetricLabels<'_> {
+fn client_labels(route: &Route) -> MetricLabels<'_> {
     MetricLabels { route, name: None, job: None }
 }
 
-fn labels<'a>(route: &'a Route, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
-    MetricLabels { route, name: Some(name).filter(|_| election_labels == ElectionLabels::Each), job: None }
+/// The labels for the metrics of the election `name`.
+fn labels_for<'a>(route: &'a Route, election_labels: ElectionLabels, name: &'a Name) -> MetricLabels<'a> {
+    let name = match election_labels {
+        ElectionLabels::Each => Some(name),
+        ElectionLabels::Together => None,
+    };
+    MetricLabels { route, name, job: None }
 }
 
 #[cfg(test)]

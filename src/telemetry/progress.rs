@@ -6,16 +6,17 @@ use std::time::Duration;
 use crate::clock::Clock;
 use crate::protocol::Moment;
 
-/// Recording an event takes microseconds. A recorder that takes longer than this hangs.
+/// Recording an event takes microseconds. A recorder or subscriber that takes longer than this is reported as blocked.
 const MAX_STALL: Duration = Duration::from_secs(5);
 
-/// Written by the telemetry thread and by senders, read by `Elector::health`. Has no lock.
+/// The health of the telemetry thread. That thread and the senders of events write it, and `Elector::health` reads it,
+/// all without a lock.
 #[derive(Debug)]
 pub(super) struct Progress {
     clock: Clock,
-    /// All lost events.
+    /// The total number of events that were lost, to a full queue or to a panic.
     lost: AtomicU64,
-    /// Those of them that no metric and no trace event has reported yet.
+    /// The number of lost events that the metric of dropped events does not include yet.
     unreported: AtomicU64,
     /// When the telemetry thread began to record its current event; 0 between two events.
     busy_since: AtomicU64,
@@ -45,25 +46,33 @@ impl Progress {
         self.lost.load(Ordering::Relaxed)
     }
 
+    /// Notes that the telemetry thread begins to record an event.
     pub(super) fn begin(&self) {
         self.busy_since.store(self.clock.now().nanos().max(1), Ordering::Release);
     }
 
+    /// Notes that the telemetry thread has finished with an event. `succeeded` is `false` after a panic.
     pub(super) fn end(&self, succeeded: bool) {
         self.panicked.store(!succeeded, Ordering::Release);
         self.busy_since.store(0, Ordering::Release);
     }
 
     pub(super) fn last_error(&self) -> Option<String> {
-        let since = Some(self.busy_since.load(Ordering::Acquire)).filter(|since| *since > 0);
-        let busy = since.map(|since| self.clock.now().since(Moment::from_nanos(since)));
-        if let Some(time) = busy.filter(|time| *time > MAX_STALL) {
-            return Some(format!(
-                "the metrics recorder or the tracing subscriber has blocked for {time:?}: nothing is recorded meanwhile"
-            ));
+        let busy_since = self.busy_since.load(Ordering::Acquire);
+        if busy_since > 0 {
+            let time = self.clock.now().since(Moment::from_nanos(busy_since));
+            if time > MAX_STALL {
+                return Some(format!(
+                    "the metrics recorder or the tracing subscriber has blocked for {time:?}: nothing is recorded meanwhile"
+                ));
+            }
         }
-        self.panicked.load(Ordering::Acquire).then(|| {
-            "the metrics recorder or the tracing subscriber panicked at the latest event, which may be lost".to_owned()
-        })
+
+        if self.panicked.load(Ordering::Acquire) {
+            let message =
+                "the metrics recorder or the tracing subscriber panicked at the latest event, which may be lost";
+            return Some(message.to_owned());
+        }
+        None
     }
 }

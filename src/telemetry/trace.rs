@@ -15,12 +15,13 @@ use tracing::Span;
 use super::event::{Event, JobEvent, LockEvent, Name, ShardEvent};
 use crate::protocol::{EndReason, ReleaseOutcome};
 
-/// Belongs to the telemetry thread.
+/// Turns events into trace events and spans. Only the telemetry thread uses it.
 pub(super) struct Tracer {
     table: Name,
     /// The spans of the current terms.
     terms: BTreeMap<Name, Span>,
-    /// For each current term, the last error since its last successful heartbeat. The limit on warnings may have hidden it.
+    /// For each current term, the latest error since its last successful heartbeat. That error is logged if the term is
+    /// lost or its release fails, because the rate limit on warnings may have kept it out of the log before.
     last_errors: BTreeMap<Name, String>,
 }
 
@@ -29,9 +30,11 @@ impl Tracer {
         Self { table, terms: BTreeMap::new(), last_errors: BTreeMap::new() }
     }
 
-    /// Each event has the name of its election, since a subscriber may filter out the span alone.
+    /// Traces `event`. Each trace event repeats the name of its election, because a subscriber may filter out the span of
+    /// the term and still keep the events in it.
     pub(super) fn record(&mut self, event: &Event) {
         self.note_last_error(event);
+
         match event {
             Event::Lock { key, what } => trace_lock(key, what),
             Event::Job { name, job, what } => self.in_term(name, || trace_job(name, job, what)),
@@ -41,14 +44,11 @@ impl Tracer {
             | Event::TableIncompatible { .. }
             | Event::TableExpires { .. }
             | Event::CredentialsFailed { .. } => trace_client(event),
-            Event::Elected { name, owner, token } => {
-                let table = &self.table;
-                let span = tracing::info_span!(parent: None, "leadership", %name, %table, %owner, token);
-                span.in_scope(|| tracing::info!(%name, token, "elected"));
-                self.terms.insert(Arc::clone(name), span);
+            Event::Elected { name, owner, token: fencing_token } => self.trace_term_start(name, owner, *fencing_token),
+            Event::Ended { name, reason, length } => {
+                self.in_term(name, || trace_term_end(name, *reason, *length, self.last_errors.get(name)));
             }
-            Event::Ended { name, reason, length } => self.in_term(name, || ended(name, *reason, *length, self.last_errors.get(name))),
-            Event::Released { name, outcome, drain } => self.released(name, *outcome, *drain),
+            Event::Released { name, outcome, drain } => self.trace_release(name, *outcome, *drain),
             Event::Failed { name, kind, why, first, renewal } => self.in_term(name, || {
                 let kind = kind.as_str();
                 if *first {
@@ -79,7 +79,7 @@ impl Tracer {
                 tracing::error!(%name, "work did not stop by the drain deadline: aborting the process (abort_on_drain_timeout)");
             }),
             Event::Instructed { name, what, by, reason } => {
-                self.in_term(name, || instructed(name, what, by.as_deref(), reason.as_deref()));
+                self.in_term(name, || trace_instruction(name, what, by.as_deref(), reason.as_deref()));
             }
             Event::TermNotRecorded { name, why } => self.in_term(name, || {
                 tracing::debug!(%name, %why, "the term before this one is missing in the history");
@@ -114,10 +114,19 @@ impl Tracer {
         }
     }
 
-    fn released(&mut self, name: &Name, outcome: ReleaseOutcome, drain: Duration) {
-        // Removed first, so that a subscriber that panics leaves no span behind.
+    /// Opens the span of a new term. The span stays open until the term's lease is released.
+    fn trace_term_start(&mut self, name: &Name, owner: &str, fencing_token: u64) {
+        let table = &self.table;
+        let span = tracing::info_span!(parent: None, "leadership", %name, %table, %owner, token = fencing_token);
+        span.in_scope(|| tracing::info!(%name, token = fencing_token, "elected"));
+        self.terms.insert(Arc::clone(name), span);
+    }
+
+    fn trace_release(&mut self, name: &Name, outcome: ReleaseOutcome, drain: Duration) {
+        // The span is removed before the event is logged, so that it does not stay in the map if the subscriber panics.
         let term = self.terms.remove(name);
         let why = self.last_errors.remove(name);
+
         in_span(term.as_ref(), || {
             let drain_seconds = drain.as_secs_f64();
             if matches!(outcome, ReleaseOutcome::Unknown | ReleaseOutcome::Expired) {
@@ -129,6 +138,7 @@ impl Tracer {
         });
     }
 
+    /// Calls `log` within the span of the current term of the election `name`, if this process leads that election.
     fn in_term(&self, name: &Name, log: impl FnOnce()) {
         in_span(self.terms.get(name), log);
     }
@@ -141,7 +151,7 @@ fn in_span(span: Option<&Span>, log: impl FnOnce()) {
     }
 }
 
-/// Events of the client as a whole.
+/// Traces the events that concern the whole client, and no single lease.
 fn trace_client(event: &Event) {
     match event {
         Event::CheckPostponed { why } => tracing::debug!(%why, "a check of the lock table is repeated later"),
@@ -162,7 +172,7 @@ fn trace_client(event: &Event) {
 
 fn trace_lock(key: &Name, what: &LockEvent) {
     match what {
-        LockEvent::Acquired { token } => tracing::debug!(%key, token, "lock acquired"),
+        LockEvent::Acquired { fencing_token } => tracing::debug!(%key, token = fencing_token, "lock acquired"),
         LockEvent::Ended { reason, held, last_error } => {
             let held_seconds = held.as_secs_f64();
             if reason.is_forced() {
@@ -185,7 +195,8 @@ fn trace_lock(key: &Name, what: &LockEvent) {
     }
 }
 
-/// What happens at each run may happen each second. Then only the first one in a while is a warning.
+/// Logs a warning if `$first` is true, and a debug event otherwise. A job may run every second, so a warning for each of
+/// its failures would flood the log.
 macro_rules! warn_first {
     ($first:expr, $($fields:tt)+) => {
         if $first { tracing::warn!($($fields)+) } else { tracing::debug!($($fields)+) }
@@ -215,7 +226,7 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
         }
         JobEvent::Led => tracing::debug!(%name, %job, "this process runs the job"),
         JobEvent::Started { run, .. } => tracing::debug!(%name, %job, %run, "run started"),
-        // It may have been told to stop.
+        // This is no warning, because the attempt may have failed only because it was told to stop.
         JobEvent::AttemptFailed { run, why } => tracing::debug!(%name, %job, %run, %why, "attempt failed"),
         JobEvent::Postponed { run } => tracing::info!(%name, %job, %run, "run has not started; it is put back"),
         JobEvent::Retried { run, why: None, until, .. } => {
@@ -257,7 +268,7 @@ fn trace_job(name: &Name, job: &Name, what: &JobEvent) {
     }
 }
 
-/// Quotes a text where a shell would take it for more than one word.
+/// Quotes `text` if it has characters that a shell may treat specially.
 fn shell_word(text: &str) -> String {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -310,7 +321,7 @@ impl RunSpan {
     }
 }
 
-fn instructed(name: &str, instruction: &str, by: Option<&str>, why: Option<&str>) {
+fn trace_instruction(name: &str, instruction: &str, by: Option<&str>, why: Option<&str>) {
     if instruction == "resume" {
         // The record does not say who has resumed the election, only whose pause it was.
         tracing::info!(%name, instruction, paused_by = by, why, "an operator has instructed the election");
@@ -319,9 +330,11 @@ fn instructed(name: &str, instruction: &str, by: Option<&str>, why: Option<&str>
     }
 }
 
-fn ended(name: &str, reason: EndReason, length: Duration, last_error: Option<&String>) {
+fn trace_term_end(name: &str, reason: EndReason, length: Duration, last_error: Option<&String>) {
     let term_seconds = length.as_secs_f64();
-    let tenure_seconds = term_seconds; // deprecated
+    // The deprecated name of the field `term_seconds`.
+    let tenure_seconds = term_seconds;
+
     if reason.is_forced() {
         tracing::warn!(%name, %reason, term_seconds, tenure_seconds, why = last_error, "leadership lost");
     } else {

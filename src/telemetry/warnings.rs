@@ -6,40 +6,43 @@ use std::time::Duration;
 use crate::error::ErrorKind;
 use crate::protocol::Moment;
 
-/// At most one warning in this time, unless a more serious kind of failure follows.
+/// The minimum time between two warnings, unless the second failure is of a more serious kind.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
+/// Limits the rate of warnings about failed requests.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
+    /// The error kind and the time of the latest warning.
     latest: Option<(ErrorKind, Moment)>,
-    /// A warning was logged, and the recovery from it was not.
+    /// Whether a warning was logged, and the recovery from its failure was not logged yet.
     is_open: bool,
 }
 
 impl Warnings {
-    /// Whether to log this failure as a warning.
-    ///
-    /// It is one if there has been none lately, or if it needs an operator and the latest warning did not.
+    /// Notes a failure, and returns whether to log it as a warning.
     pub(crate) fn failed(&mut self, kind: ErrorKind, now: Moment) -> bool {
-        let is_new = match self.latest {
-            Some((known, at)) if now.since(at) < WARN_EVERY => known.is_transient() && !kind.is_transient(),
-            Some((known, _)) => !self.is_open || known != kind,
+        let should_warn = match self.latest {
+            // Soon after a warning about a transient failure, only a failure that needs an operator gets another one.
+            Some((warned, at)) if now.since(at) < WARN_EVERY => warned.is_transient() && !kind.is_transient(),
+            // Later, each failure gets a warning, unless the failure of the latest warning still lasts.
+            Some((warned, _)) => !self.is_open || warned != kind,
             None => true,
         };
-        if is_new {
+
+        if should_warn {
             self.latest = Some((kind, now));
             self.is_open = true;
         }
-        is_new
+        should_warn
     }
 
-    /// Whether to log the recovery: only after a warning.
+    /// Notes a success, and returns whether to log it as a recovery. Only the first success after a warning is logged.
     pub(crate) fn recovered(&mut self) -> bool {
         std::mem::take(&mut self.is_open)
     }
 }
 
-/// The same for one kind of event that may come again and again.
+/// Limits the warnings about one kind of recurring event to one per [`WARN_EVERY`].
 #[derive(Debug, Default)]
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) struct WarningLimit {
@@ -48,7 +51,7 @@ pub(crate) struct WarningLimit {
 
 #[cfg(any(feature = "schedule", feature = "shards"))]
 impl WarningLimit {
-    /// Whether to log this one as a warning.
+    /// Returns whether to log the event that happens `now` as a warning. If so, the next interval begins.
     pub(crate) fn allows(&mut self, now: Moment) -> bool {
         let is_due = self.latest.is_none_or(|at| now.since(at) >= WARN_EVERY);
         if is_due {

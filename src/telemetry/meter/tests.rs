@@ -8,7 +8,7 @@ use crate::telemetry::MetricSource;
 use crate::telemetry::event::CALLBACKS;
 use crate::telemetry::facade::Facade;
 
-/// A meter with its own recorder, which gets events as from the queue.
+/// A meter with its own recorder. The harness passes events to the meter as the telemetry queue would.
 struct Harness {
     recorder: PrometheusRecorder,
     meter: Meter,
@@ -28,7 +28,7 @@ impl Harness {
         metrics::with_local_recorder(&self.recorder, || self.meter.record(event));
     }
 
-    /// As if the queue were full.
+    /// Applies `event` to the gauge state but does not pass it to the meter, as happens when the queue is full.
     fn drop_event(&self, event: &Event) {
         self.gauges.apply(event);
     }
@@ -114,7 +114,7 @@ fn gauges_add_up_across_clients_of_a_process() {
     assert_eq!(harness.value("leader_election_master_status{name=a}"), Some(0.0));
 }
 
-/// The queue is bounded. A gauge that missed an event is right again with the next one.
+/// A full queue drops events. A gauge that has missed an event must be correct again after the next event.
 #[test]
 fn gauges_recover_after_dropped_events() {
     let mut harness = Harness::new(ElectionLabels::Each);
@@ -208,7 +208,7 @@ fn recorded(next_run: f64, last_success: f64) -> Event {
     job_event(JobEvent::Recorded(JobGauges { next_run, last_success, failures: 0, is_behind: false, is_paused: false }))
 }
 
-/// A daily job has few events, so its gauges must not wait for the next one.
+/// A daily job has few events, so after a dropped event its gauges must recover without waiting for the job's next event.
 #[test]
 fn job_gauges_recover_after_dropped_events() {
     let mut harness = Harness::new(ElectionLabels::Each);
