@@ -8,15 +8,16 @@ use crate::timing::Timing;
 
 /// A month, as AWS counts it: 730 hours.
 const MONTH: Duration = Duration::from_secs(730 * 60 * 60);
-/// Reads per heartbeat that come too early. A follower needs them to stay close behind the heartbeats.
-const EARLY: f64 = 0.1;
-/// Reads around a change of leaders that come earlier than polls would: until the old leader has released, and while
-/// the schedule of the new one is searched for.
-const SEARCH: f64 = 5.5;
-/// The most that a write to a history of terms costs.
-const HISTORY_UNITS: f64 = 4.0;
-/// For how many heartbeats of the new leader its followers poll, before that search.
-const POLLED: f64 = 2.0;
+/// A follower's extra reads per heartbeat. A follower times its reads to come just after the leader's heartbeats, so some
+/// reads come too early and must be repeated.
+const EARLY_READS_PER_HEARTBEAT: f64 = 0.1;
+/// A follower's extra reads at a change of leader. It reads more often until the old leader has released the record, and
+/// while it learns when the new leader sends its heartbeats.
+const EXTRA_READS_PER_CHANGE: f64 = 5.5;
+/// The most write units that one write to the history of terms costs.
+const HISTORY_WRITE_UNITS: f64 = 4.0;
+/// For this many heartbeats of a new leader, followers read once per poll interval, before they begin to time their reads.
+const POLLED_HEARTBEATS: f64 = 2.0;
 
 /// Elections of one kind: how many there are, how many candidates each has, and how often leadership moves.
 ///
@@ -87,34 +88,52 @@ impl Workload {
         if self.candidates == 0 {
             return Usage::default();
         }
-        let [lease, heartbeat, poll] =
-            [self.timing.lease(), self.timing.heartbeat(), self.timing.poll()].map(|time| time.as_secs_f64());
+
+        let lease = self.timing.lease().as_secs_f64();
+        let heartbeat = self.timing.heartbeat().as_secs_f64();
+        let poll_interval = self.timing.poll().as_secs_f64();
         let followers = f64::from(self.candidates - 1);
-        let (reads, search) = if heartbeat > poll {
-            let minimum = (heartbeat / poll.max(MOST_PAUSE.as_secs_f64())).ceil();
-            ((minimum + EARLY) / heartbeat, SEARCH + POLLED * heartbeat / poll)
+
+        // The reads of one follower. These are `l` and `s` in the formulas of `Workload`.
+        let (reads_per_second, reads_per_change) = if heartbeat > poll_interval {
+            let reads_per_heartbeat = (heartbeat / poll_interval.max(MOST_PAUSE.as_secs_f64())).ceil();
+            let per_second = (reads_per_heartbeat + EARLY_READS_PER_HEARTBEAT) / heartbeat;
+            let per_change = EXTRA_READS_PER_CHANGE + POLLED_HEARTBEATS * heartbeat / poll_interval;
+            (per_second, per_change)
         } else {
-            (1.0 / poll, 0.0)
+            (1.0 / poll_interval, 0.0)
         };
+        // After a crash, a follower reads once per poll interval from the missing heartbeat until the lease expires.
+        let extra_reads_per_crash = (lease - heartbeat) * (1.0 / poll_interval - reads_per_second);
+
         let seconds = time.as_secs_f64();
-        let share = seconds / MONTH.as_secs_f64();
-        let (handoffs, crashes) = (f64::from(self.handoffs) * share, f64::from(self.crashes) * share);
-        let changes = handoffs + crashes;
+        let months = seconds / MONTH.as_secs_f64();
+        let handoffs = f64::from(self.handoffs) * months;
+        let crashes = f64::from(self.crashes) * months;
+        let leader_changes = handoffs + crashes;
+
+        // The requests of one election. Each change of leader adds one read and one write of the history of terms.
         let writes = seconds / heartbeat
-            + changes
+            + leader_changes
             + handoffs * (followers + 1.5)
             + crashes * (followers + 0.5 - lease / heartbeat);
-        let polled = (lease - heartbeat) * (1.0 / poll - reads);
-        let reads = changes + followers * (seconds * reads + handoffs * search + crashes * (search + polled));
+        let reads_per_follower = seconds * reads_per_second
+            + handoffs * reads_per_change
+            + crashes * (reads_per_change + extra_reads_per_crash);
+        let reads = leader_changes + followers * reads_per_follower;
+
         let elections = f64::from(self.elections);
-        let (write_requests, read_requests) = (writes.max(0.0) * elections, reads * elections);
-        let histories = changes * elections;
-        let units = |bytes: u32| f64::from(self.record_bytes.div_ceil(bytes).max(1));
+        let write_requests = writes.max(0.0) * elections;
+        let read_requests = reads * elections;
+        let history_updates = leader_changes * elections;
+
+        let record_units = |bytes_per_unit: u32| f64::from(self.record_bytes.div_ceil(bytes_per_unit).max(1));
         Usage {
             write_requests,
             read_requests,
-            write_units: (write_requests - histories) * units(1_024) + histories * HISTORY_UNITS,
-            read_units: ((read_requests - histories) * units(4_096) + histories) / 2.0,
+            write_units: (write_requests - history_updates) * record_units(1_024)
+                + history_updates * HISTORY_WRITE_UNITS,
+            read_units: ((read_requests - history_updates) * record_units(4_096) + history_updates) / 2.0,
         }
     }
 }
@@ -134,7 +153,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// What that costs at these prices, in their currency.
+    /// What this usage costs at these prices, in their currency.
     pub fn price(&self, per_million_write_units: f64, per_million_read_units: f64) -> f64 {
         (self.write_units * per_million_write_units + self.read_units * per_million_read_units) / 1e6
     }
