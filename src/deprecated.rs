@@ -1,6 +1,6 @@
 //! Names of earlier releases, which programs still use. `docs/upgrading.md` lists what could not be kept.
 //!
-//! Former fields stand in their structs, and former metrics in `telemetry/former_names.rs`.
+//! Deprecated fields are declared in their structs, and the deprecated names of metrics are in `telemetry/former_names.rs`.
 
 #![allow(non_upper_case_globals, reason = "the constants stand for former variants")]
 
@@ -14,7 +14,8 @@ use crate::{
     LeaseFormat, Lock, LockClientBuilder, LockRecord, Observer, ReleaseOutcome, ServiceHandle, Status, StatusWatch,
     StopReason, StoreError,
 };
-// Re-exports can't warn. Aliases could, but would be ambiguous for a program that imports `*` from both places.
+// These former paths give no deprecation warning, because a re-export can't give one. Type aliases could, but they would
+// make the names ambiguous in a program that imports `*` from both the crate's root and `testing`.
 #[cfg(feature = "test-util")]
 #[doc(hidden)]
 pub use crate::testing::{Call, Fault, Faults, ScriptedElection};
@@ -110,7 +111,7 @@ impl Leadership {
     replaced! {
         "use `token`" pub fn child_token(&self) -> CancellationToken { self.token() }
         "use `hand_off`" pub async fn hand_over(self) -> ReleaseOutcome { self.hand_off().await }
-        // It can return no error, so it does not have the limit of 4 KiB.
+        // `proclaim` can't return an error, so it does not enforce the limit of 4 KiB that `advertise` has.
         "use `advertise`" pub fn proclaim(&self, data: impl Into<Vec<u8>>) { self.set_advertised(data.into()) }
     }
 }

@@ -58,7 +58,7 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// The kinds of failed requests.
+    /// The kinds of error that a failed request can have.
     pub(crate) const OF_REQUESTS: &[Self] = &[
         Self::InvalidInput,
         Self::TableMissing,
@@ -70,7 +70,7 @@ impl ErrorKind {
         Self::Unavailable,
     ];
 
-    /// The kinds of unusable records.
+    /// The kinds of error that an unusable record can cause.
     pub(crate) const OF_RECORDS: &[Self] = &[Self::MalformedRecord, Self::NewerFormat, Self::FencingUnavailable];
 
     /// Whether the same call can succeed later, with nothing changed.
@@ -129,15 +129,16 @@ pub struct Error {
     source: Option<Arc<dyn std::error::Error + Send + Sync + 'static>>,
     /// Whether the failed write has certainly changed nothing, and never will.
     never_applied: bool,
-    /// Of a wait for a lock whose time is over.
+    /// Why the lock was not available, if this is the timeout of a wait for a lock.
     occupant: Option<Occupant>,
-    /// The owner name of that occupant.
+    /// The owner name of the lock's holder, if this is the timeout of a wait for a lock.
     holder: Option<Box<str>>,
-    /// The parts of the key of a record that can't be decoded. `Key` itself is of a higher layer.
+    /// The key of the record, if this error is about a record that can't be decoded. The key is stored as its parts,
+    /// because `Key` belongs to a higher layer, which this module must not use.
     record: Option<Arc<KeyParts>>,
 }
 
-/// What keeps a caller from a lock at the end of its wait.
+/// The reason why a caller did not have the lock when its wait timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occupant {
     Pause,
@@ -152,19 +153,22 @@ pub(crate) type KeyParts = (Arc<str>, Option<Arc<str>>);
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        // A message may quote any input. It begins with what happened and ends with what to do, so its middle is cut.
-        // The beginning has room for the longest key.
-        const BEGINNING: usize = 3_500;
-        const END: usize = 500;
+        // A message may quote input of any length, so a long message is shortened. Its middle is cut out, because it begins
+        // with what happened and ends with what to do. The kept beginning has room for the longest key.
+        const KEPT_BEGINNING: usize = 3_500;
+        const KEPT_END: usize = 500;
+
         let mut message: String = message.into();
-        if message.len() > BEGINNING + END {
-            let middle = message.floor_char_boundary(BEGINNING)..message.ceil_char_boundary(message.len() - END);
-            message.replace_range(middle, "…");
+        if message.len() > KEPT_BEGINNING + KEPT_END {
+            let cut_start = message.floor_char_boundary(KEPT_BEGINNING);
+            let cut_end = message.ceil_char_boundary(message.len() - KEPT_END);
+            message.replace_range(cut_start..cut_end, "…");
         }
+
         Self { kind, message, source: None, never_applied: false, occupant: None, holder: None, record: None }
     }
 
-    /// The time to wait for this lock is over.
+    /// The error for a wait for the lock `key` that has timed out.
     pub(crate) fn not_free(key: impl fmt::Display, occupant: Occupant) -> Self {
         let why = match occupant {
             Occupant::Pause => "is paused by an operator: resume it",
@@ -181,13 +185,14 @@ impl Error {
         Self { holder: holder.map(Into::into), ..self }
     }
 
-    /// The caller would have taken any of this many locks.
+    /// Adds to the message that the caller waited for any of `locks` locks, of which this error describes one.
     pub(crate) fn of_several(mut self, locks: usize) -> Self {
         self.message.insert_str(0, &format!("none of {locks} locks was free; for example, "));
         self
     }
 
-    /// For the error of a wait that was too short to find out whether another holder is dead.
+    /// Adds advice to the timeout of a wait that was shorter than the lease. If another client holds the lock, such a wait
+    /// can't find out whether that client is dead.
     pub(crate) fn after_short_wait(mut self) -> Self {
         if self.occupant == Some(Occupant::OtherClient) {
             self.message +=
@@ -196,12 +201,13 @@ impl Error {
         self
     }
 
+    /// Marks the failed write as certainly not applied.
     pub(crate) fn never_applied(mut self) -> Self {
         self.never_applied = true;
         self
     }
 
-    /// For a write of which another attempt has no answer.
+    /// Marks the failed write as possibly applied, because another attempt of the same write has had no response.
     pub(crate) fn maybe_applied(mut self) -> Self {
         self.never_applied = false;
         self
@@ -269,7 +275,8 @@ impl std::error::Error for Error {
 mod tests {
     use super::*;
 
-    /// Metrics count these kinds. A new kind does not compile until it is sorted in here.
+    /// Metrics have a series for each kind in `OF_REQUESTS` and `OF_RECORDS`. The match is exhaustive, so a new kind does
+    /// not compile until its author has decided whether it belongs in one of these lists.
     #[test]
     fn error_kinds_counted_by_metrics_are_complete() {
         let of_a_request = |kind: ErrorKind| match kind {

@@ -125,7 +125,8 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// The guide links to files, which rustdoc does not have. The first definition of a link wins.
+// The guide links to files of the repository, which rustdoc does not have. The definitions below replace those links,
+// because Markdown uses the first definition of a link.
 /// [`Service`]: crate::Service
 /// [`Elector::run_until`]: crate::Elector::run_until
 /// [`Elector::leadership`]: crate::Elector::leadership
@@ -148,7 +149,7 @@
 #[doc = include_str!("../docs/guide.md")]
 pub mod guide {}
 
-/// The code in these documents compiles.
+/// Includes these documents as doctests, so that their code examples are checked.
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../README.md")]

@@ -20,9 +20,9 @@ pub use crate::schedule::wall_clock::WallClock;
 use crate::store::Key;
 use crate::timing::Timing;
 
-/// How often a step checks whether it is done, in simulated time.
+/// How often a method that waits for the elector checks the elector's state, in simulated time.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
-/// A step that takes longer, in simulated time, has failed.
+/// How long a method waits for the elector before it fails, in simulated time.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
 /// An election that a unit test controls: the test can elect your elector, make it miss heartbeats, depose it, or make
@@ -118,15 +118,18 @@ impl ScriptedElection {
         settings: impl Fn(LockClientBuilder) -> LockClientBuilder + Send + Sync,
     ) -> Result<Self, Error> {
         let key = name.into();
-        let (engine, faults) = (Embedded::in_memory()?, Faults::none());
+        let engine = Embedded::in_memory()?;
+        let faults = Faults::none();
+
         let client = |faults: &Faults, owner: &str, seed| {
             let builder = LockClient::builder(&engine.client_with_faults(faults), "locks");
             settings(builder).share_http_client(true).create_table().owner(owner).simulated(seed)
         };
         let locks = client(&faults, "under-test", 1).build().await?;
         let rival = client(&Faults::none(), "rival", 2).build().await?;
-        let rival_lock = Mutex::new(Some(rival.acquire(key.clone()).await?));
-        Ok(Self { key, engine, faults, locks, rival, rival_lock })
+
+        let rival_lock = rival.acquire(key.clone()).await?;
+        Ok(Self { key, engine, faults, locks, rival, rival_lock: Mutex::new(Some(rival_lock)) })
     }
 
     /// Returns the builder of the elector under test. Build only one elector, and start it or let it campaign.
@@ -140,7 +143,7 @@ impl ScriptedElection {
         &self.locks
     }
 
-    /// The faults of its network, for scripts of your own.
+    /// The faults in the network of the elector under test, for scripts of your own.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
@@ -162,11 +165,14 @@ impl ScriptedElection {
     pub async fn elect(&self) -> Result<(), Error> {
         let earlier_terms = terms_won(&self.locks, &self.key);
         self.faults.set(|_| Fault::Deliver);
-        if let Some(lock) = self.rival_lock.lock().await.take() {
+
+        let mut rival_lock = self.rival_lock.lock().await;
+        if let Some(lock) = rival_lock.take() {
             lock.release().await?;
         }
+        drop(rival_lock);
 
-        // A whole term can pass between two checks.
+        // The count of won terms is checked too, because a whole term can begin and end between two checks.
         let is_elected = |locks: &LockClient| leads(locks, &self.key) || terms_won(locks, &self.key) != earlier_terms;
         self.wait_until(is_elected, "is not elected: is it started, and not paused?").await
     }
@@ -215,9 +221,12 @@ impl ScriptedElection {
     pub async fn depose(&self) -> Result<(), Error> {
         self.must_lead()?;
         self.faults.set(|_| Fault::Deliver);
+
         let mut rival_lock = self.rival_lock.lock().await;
         self.rival.force_release(self.key.clone()).await?;
-        *rival_lock = Some(self.rival.acquire(self.key.clone()).wait_up_to(MAX_WAIT).await?);
+        let lock = self.rival.acquire(self.key.clone()).wait_up_to(MAX_WAIT).await?;
+        *rival_lock = Some(lock);
+
         self.wait_until(|locks| !leads(locks, &self.key), "does not stop leading").await
     }
 

@@ -81,13 +81,16 @@ where
         if let Some(leadership) = elector.leadership() {
             return Ok(Self(leadership));
         }
-        // Never to this process, which stays the leader in the record while it steps down.
+
+        // A request is never redirected to this process, although the record still names it as the leader while it steps
+        // down.
         let leader = elector.status().latest().leader_elsewhere().cloned();
         let address = leader.as_ref().and_then(LeaderInfo::advertised_text);
-        Err(match address.and_then(|address| location(address, request)) {
+        let rejection = match address.and_then(|address| location(address, request)) {
             Some(location) => Redirect::temporary(&location).into_response(),
             None => (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], "no leader\n").into_response(),
-        })
+        };
+        Err(rejection)
     }
 }
 
@@ -100,10 +103,13 @@ fn location(address: &str, request: &Parts) -> Option<String> {
         return None;
     }
 
-    // `Router::nest` removes its prefix from the URI of the request. The advertised URL may end in that prefix already.
+    // `Router::nest` removes its prefix from the URI of the request, so the redirect normally uses the original URI. But if
+    // the advertised URL already ends in that prefix, the original URI would repeat it.
     let original = request.extensions.get::<OriginalUri>().map_or(&request.uri, |original| &original.0);
     let joined = format!("{}{}", uri.path().trim_end_matches('/'), request.uri.path());
-    let target = if joined.ends_with(original.path()) { &request.uri } else { original };
+    let address_has_prefix = joined.ends_with(original.path());
+    let target = if address_has_prefix { &request.uri } else { original };
+
     let path = target.path_and_query().map_or("/", |path| path.as_str());
     Some(format!("{}{path}", address.trim_end_matches('/')))
 }
@@ -143,6 +149,7 @@ pub fn probes<S: Clone + Send + Sync + 'static>(probed: impl Into<Probed>) -> Ro
             std::future::ready((status, Json(health)))
         })
     };
+
     let probed = probed.into();
     Router::new()
         .route("/livez", probe(probed.clone(), |health| health.is_live))

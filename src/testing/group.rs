@@ -16,9 +16,9 @@ use crate::shards::{MemberState, Shard, ShardAdmin, ShardState, Shards, ShardsBu
 use crate::store::Key;
 use crate::work::WorkResult;
 
-/// How often a step checks whether it is done, in simulated time.
+/// How often [`ScriptedGroup::settle`] checks the group, in simulated time.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// A step that takes longer, in simulated time, has failed.
+/// How long [`ScriptedGroup::settle`] waits before it fails, in simulated time.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs your work in a group of shards, while the test lets members join, leave and crash.
@@ -76,9 +76,11 @@ impl ScriptedGroup {
         F: Fn(Shard) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = WorkResult> + Send + 'static,
     {
-        let (key, engine) = (name.into(), Embedded::in_memory()?);
+        let key = name.into();
+        let engine = Embedded::in_memory()?;
         let locks = LockClient::embedded(&engine, "locks").owner("operator").simulated(0).build().await?;
-        let (admin, work) = (ShardAdmin::new(&locks, &key)?, Arc::new(move |shard| work(shard).boxed()));
+        let admin = ShardAdmin::new(&locks, &key)?;
+        let work = Arc::new(move |shard| work(shard).boxed());
         Ok(Self { key, engine, admin, work, joined: AtomicU64::new(0), members: Mutex::default() })
     }
 
@@ -92,13 +94,17 @@ impl ScriptedGroup {
         &self,
         settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send,
     ) -> Result<ScriptedMember, Error> {
-        let (number, faults) = (self.joined.fetch_add(1, Ordering::Relaxed) + 1, Faults::none());
+        let number = self.joined.fetch_add(1, Ordering::Relaxed) + 1;
         let name = format!("member-{number}");
+
+        let faults = Faults::none();
         let client = LockClient::builder(&self.engine.client_with_faults(&faults), "locks");
         let locks = client.share_http_client(true).owner(&name).simulated(number).build().await?;
         let shards = settings(Shards::builder(&locks, &self.key).member_name(name)).build()?;
-        let (running, work) = (shards.clone(), Arc::clone(&self.work));
-        let task = tokio::spawn(async move { running.run(move |shard| work(shard)).await });
+
+        let member = shards.clone();
+        let work = Arc::clone(&self.work);
+        let task = tokio::spawn(async move { member.run(move |shard| work(shard)).await });
         self.members.lock().push((shards.clone(), task.abort_handle()));
         Ok(ScriptedMember { shards, locks, faults, task })
     }
@@ -113,7 +119,7 @@ impl ScriptedGroup {
             while !self.is_settled().await {
                 tokio::time::sleep(CHECK_EVERY).await;
             }
-            // Work that has just been spawned begins.
+            // One more sleep lets the work begin that the members have just spawned.
             tokio::time::sleep(CHECK_EVERY).await;
         });
         let unsettled = |_| Error::new(ErrorKind::Timeout, format!("the group {} does not settle", self.key));
@@ -124,15 +130,16 @@ impl ScriptedGroup {
         let Ok(map) = self.admin.map().await else { return false };
         let mut members = self.members.lock();
         members.retain(|(_, task)| !task.is_finished());
+
         let is_ready = |shards: &Shards| {
             shards.map().is_some_and(|known| known.revision() == map.revision())
                 && matches!(shards.status().state, Some(MemberState::Active | MemberState::Drained))
         };
-        map.is_complete_with(members.len())
-            && members.iter().all(|(shards, _)| is_ready(shards))
-            && map
-                .shards()
-                .all(|shard| shard.owner.is_none() || (shard.state == ShardState::Owned && !shard.kills_owners))
+        if !map.is_complete_with(members.len()) || !members.iter().all(|(shards, _)| is_ready(shards)) {
+            return false;
+        }
+
+        map.shards().all(|shard| shard.owner.is_none() || (shard.state == ShardState::Owned && !shard.kills_owners))
     }
 
     /// Reads and changes the group, without faults.
@@ -152,17 +159,17 @@ impl ScriptedMember {
         &self.shards
     }
 
-    /// Its lock client, for [`LockClient::suspend`] and the like.
+    /// The member's lock client, for [`LockClient::suspend`] and the like.
     pub fn locks(&self) -> &LockClient {
         &self.locks
     }
 
-    /// The faults of its network.
+    /// The faults in the member's network.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// Shuts it down, and waits until it has left.
+    /// Shuts the member down, and waits until it has left the group.
     ///
     /// # Errors
     ///
