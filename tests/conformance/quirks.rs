@@ -84,7 +84,7 @@ const MOTO: &[(&str, &str)] = &[
     ("key_that_does_not_match_table_is_rejected", "it accepts keys of any type"),
     ("missing_table_is_reported_by_every_operation", "it reports another error code"),
     ("item_above_400_kilobytes_is_rejected", "it stores a part of a refused item"),
-    ("unused_or_missing_placeholders_are_rejected", "it responses to a missing placeholder with an HTML page"),
+    ("unused_or_missing_placeholders_are_rejected", "it responds to a missing placeholder with an HTML page"),
     ("read_cost_depends_on_size_and_consistency", "it counts half a unit for everything"),
     ("write_cost_depends_on_size", "the same"),
 ];

@@ -1,4 +1,4 @@
-//! A store that responses with errors: throttling, server errors, denials, conflicts.
+//! A store that responds with errors: throttling, server errors, denials, conflicts.
 
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{EndReason, ErrorKind};

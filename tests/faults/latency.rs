@@ -1,4 +1,4 @@
-//! R11: a store that responses late, now and then or always. A response that arrives before the deadline is never ignored.
+//! R11: a store that responds late, now and then or always. A response that arrives before the deadline is never ignored.
 
 use std::time::Duration;
 
@@ -187,7 +187,7 @@ async fn jitter_below_limit_does_not_end_leadership() {
     }
 }
 
-/// The store does not response for `V - H`, less a round trip and the shortest retry delay. Whenever this begins, the next
+/// The store does not respond for `V - H`, less a round trip and the shortest retry delay. Whenever this begins, the next
 /// heartbeat after it succeeds in time.
 #[tokio::test(start_paused = true)]
 async fn outage_shorter_than_limit_does_not_end_leadership() {

@@ -207,7 +207,7 @@ fn redirects_are_not_followed() {
     assert_eq!(elsewhere.requests(), 0, "a request was sent elsewhere");
 }
 
-/// The user's runtime is dropped while it acquires a lock and the store does not response. Nothing panics, and the
+/// The user's runtime is dropped while it acquires a lock and the store does not respond. Nothing panics, and the
 /// unfinished acquisition blocks no other client.
 #[test]
 fn runtime_dropped_during_request_blocks_no_lock() {

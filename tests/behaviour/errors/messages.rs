@@ -6,7 +6,7 @@ use dynamo_elector::{Elector, Embedded, Error, ErrorKind};
 use crate::fixture::{lock_user, plain, table};
 use crate::support::{Idle, millis, number, put, record, refusal, text, within};
 
-/// The error of a read when the store responses with this fault.
+/// The error of a read when the store responds with this fault.
 async fn read_error(fault: Fault) -> Error {
     let locks = lock_user().await;
     locks.faults.set(move |_| fault.clone());

@@ -160,7 +160,7 @@ async fn guard_runs_work_until_lock_is_lost() {
     assert_eq!(kind(lock.guard(async {}).await), ErrorKind::NotHeld, "no work starts after the loss");
 }
 
-/// If the store never responses, a release returns when the lease ends, and not later.
+/// If the store never responds, a release returns when the lease ends, and not later.
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_release_gives_up_at_lease_end() {
     for fault in [Fault::LoseRequest, Fault::ServerError, Fault::AccessDenied] {

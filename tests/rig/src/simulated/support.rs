@@ -181,7 +181,7 @@ impl Service for Idle {
     }
 }
 
-/// The same client, with `carry` between it and its store. `carry` forwards a request or responses itself.
+/// The same client, with `carry` between it and its store. `carry` forwards a request or responds itself.
 pub fn between<F>(client: &Client, forward: F) -> Client
 where
     F: Fn(HttpRequest, &SharedHttpConnector) -> HttpConnectorFuture + Send + Sync + 'static,
