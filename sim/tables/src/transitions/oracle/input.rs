@@ -1,49 +1,47 @@
-//! What can happen to a holder.
+//! The inputs that the test gives to both the holder and the oracle.
 
 use crate::transitions::*;
 
-/// The token of the holder.
-pub(super) const TOKEN: u64 = 3;
+/// The fencing token of the holder under test.
+pub(super) const FENCING_TOKEN: u64 = 3;
 
-/// What each write promises, in milliseconds.
+/// The length of the lease that a write sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Promise {
+pub(super) enum LeaseLength {
     Usual,
     Longer,
     Shorter,
 }
 
-impl Promise {
-    /// Lease, validity, hard limit. That of a shorter lease is not in proportion, so that the limits can't be confused.
-    pub(super) fn limits(self) -> (u64, u64, u64) {
-        match self {
-            Self::Usual => (L, V, 9_500),
-            Self::Longer => (2 * L, 2 * V, 19_000),
-            Self::Shorter => (L / 2, V / 2, 4_700),
-        }
-    }
-
+impl LeaseLength {
     pub(super) fn timing(self) -> HolderTiming {
-        let (lease, validity, hard_limit) = self.limits();
-        HolderTiming { lease: ms(lease), validity: ms(validity), hard_limit: ms(hard_limit), ..timing() }
+        match self {
+            Self::Usual => timing(),
+            Self::Longer => HolderTiming { lease: ms(2 * L), validity: ms(2 * V), hard_limit: ms(19_000), ..timing() },
+            // This hard limit is not exactly half the usual one, so that the test notices a holder that derives the
+            // limit from another duration.
+            Self::Shorter => HolderTiming { lease: ms(L / 2), validity: ms(V / 2), hard_limit: ms(4_700), ..timing() },
+        }
     }
 }
 
-/// What a refusal or a read shows.
+/// The record that a refusal or a read shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shown {
-    /// The version that was settled last, or the one that the claim expects.
+    /// The last acknowledged version. Until the claim is acknowledged, the version that the claim is to replace.
     Expected,
-    /// The version before it.
+    /// The version of the write that the holder sent just before its last acknowledged write.
     Overwritten,
-    /// The first open write, or the latest.
-    First,
-    Latest,
+    /// The version of the oldest pending write, if several writes are pending.
+    FirstPending,
+    /// The version of the newest pending write.
+    LatestPending,
     ExpectedReleased,
-    LatestReleased,
+    LatestPendingReleased,
+    /// The record of another holder, with a higher fencing token.
     Another,
     AnotherReleased,
-    /// With a lower token: written by this crate, by a third-party client, by a newer format.
+    /// A record with a lower fencing token than the holder's, from this kind of writer.
     Earlier(Writer),
     NewerFormat,
     Absent,
@@ -53,10 +51,10 @@ pub(super) enum Shown {
 pub(super) const SHOWN: [Shown; 14] = [
     Shown::Expected,
     Shown::Overwritten,
-    Shown::First,
-    Shown::Latest,
+    Shown::FirstPending,
+    Shown::LatestPending,
     Shown::ExpectedReleased,
-    Shown::LatestReleased,
+    Shown::LatestPendingReleased,
     Shown::Another,
     Shown::AnotherReleased,
     Shown::Earlier(Writer::Ours),
@@ -67,33 +65,44 @@ pub(super) const SHOWN: [Shown; 14] = [
     Shown::Malformed,
 ];
 
+/// Which of the writes in flight gets a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Which {
+    /// The older of two writes, or the only write.
     Older,
+    /// The newer of two writes.
     Newer,
 }
 
+/// One input to a holder. Variants without a comment call the [`Holder`] method of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Input {
+    /// The store has applied a write.
     Applied(Which),
+    /// The store has refused a write, and returned this record.
     Refused(Which, Shown),
+    /// A write has failed with an unknown outcome.
     Unknown(Which),
-    /// An answer to a write that is not awaited.
-    Stray,
-    /// A read is sent.
+    /// A response arrives for a write that the holder does not await.
+    StrayResponse,
     BeginRead,
+    /// A read returns this record.
     Read(Shown),
+    /// A read returns an error.
     ReadFailed,
+    /// A write is requested now, and is sent if the holder allows that.
     Send,
-    /// Time passes, and the holder is polled.
-    Poll(u64),
-    /// Time passes until a nanosecond before the deadline, or until the deadline.
-    JustBefore,
-    Expire,
+    /// This many milliseconds pass, and then the holder takes a step.
+    StepAfter(u64),
+    /// The holder checks its deadline one nanosecond before that deadline.
+    JustBeforeDeadline,
+    /// The holder checks its deadline at that deadline.
+    AtDeadline,
     Resign,
     WorkEnded,
     Abandon,
-    Promise(Promise),
+    /// All further writes set a lease of this length.
+    SetLease(LeaseLength),
     Announce,
     ClockWentBack,
     ReleaseAgain,
