@@ -1,44 +1,55 @@
-//! Every sequence of three inputs to a candidate, and what it does at any time after them, compared with the rules.
+//! Compares a [`Candidate`] with an oracle: after every sequence of up to three inputs, and at several later times.
 //!
-//! The oracle keeps the inputs in their order, and derives everything from them each time.
+//! The oracle keeps all inputs in their order, and derives the expected step from that history each time.
 
 use super::*;
 
+/// The poll interval.
 const POLL: u64 = 1_000;
-/// How rarely it polls what only an operator can repair.
+/// The poll interval while only an operator can make a claim possible.
 const SLOW_POLL: u64 = 10 * POLL;
 const START: Moment = Moment::from_nanos(100_000_000_000);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Input {
-    /// A read is answered: by a record with a new holder, a free one, no record, a damaged one, a stale one.
+    /// A read shows a held record with a new version.
     Held,
+    /// A read shows a released record with a new version.
     Free,
+    /// A read shows no record.
     Absent,
-    Damaged,
+    /// A read shows a malformed record.
+    Malformed,
+    /// An eventually consistent read shows a record with a lower fencing token than all other reads do.
     Stale,
+    /// A claim is refused, and the refusal has this effect on the observation.
     Refused(ObserveOutcome),
-    /// A request failed; `true` if it may succeed later by itself.
-    Failed(bool),
+    /// A request fails. A failure that is not transient lasts until an operator repairs its cause.
+    Failed {
+        is_transient: bool,
+    },
     ClaimFailed(ClaimFailure),
+    /// The campaign reports that only an operator can make a claim possible.
     NeedsOperator,
     /// Five requests fail in a row.
     Outage,
+    /// The candidacy is paused (`true`) or resumed (`false`) in this process.
     Paused(bool),
-    Passes(u64),
+    /// This many milliseconds pass.
+    TimePasses(u64),
 }
 
 const INPUTS: [Input; 20] = [
     Input::Held,
     Input::Free,
     Input::Absent,
-    Input::Damaged,
+    Input::Malformed,
     Input::Stale,
     Input::Refused(ObserveOutcome::Changed),
     Input::Refused(ObserveOutcome::Same),
     Input::Refused(ObserveOutcome::Stale),
-    Input::Failed(true),
-    Input::Failed(false),
+    Input::Failed { is_transient: true },
+    Input::Failed { is_transient: false },
     Input::ClaimFailed(ClaimFailure::NoResponse),
     Input::ClaimFailed(ClaimFailure::Throttled),
     Input::ClaimFailed(ClaimFailure::NeedsOperator),
@@ -47,190 +58,262 @@ const INPUTS: [Input; 20] = [
     Input::Outage,
     Input::Paused(true),
     Input::Paused(false),
-    Input::Passes(2 * POLL),
-    Input::Passes(3 * SLOW_POLL),
+    Input::TimePasses(2 * POLL),
+    Input::TimePasses(3 * SLOW_POLL),
 ];
 
-/// What the rules need of it.
+/// One entry in the oracle's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Event {
-    /// A read was answered. `blocked`: by something that only an operator can repair.
-    ReadAnswered {
-        blocked: bool,
+    /// A read has succeeded. `is_blocked` says whether the record has an obstacle that only an operator can remove.
+    ReadSucceeded {
+        is_blocked: bool,
     },
-    /// What the observation showed when the candidate was polled.
-    Polled(Verdict),
+    /// The candidate has looked at its observation, and found this verdict.
+    VerdictSeen(Verdict),
     Input(Input),
 }
 
-/// A candidate, what it knows, and what has happened.
+/// The backoff that a failed claim has started.
+#[derive(Debug, Clone, Copy)]
+struct ClaimRetry {
+    /// How many claims had failed in a row before that claim.
+    earlier_failures: u32,
+    /// When the next claim may be sent.
+    at: Moment,
+}
+
+/// A candidate and its observation after a sequence of inputs, with the history that the oracle uses.
 #[derive(Debug, Clone)]
 struct Sequence {
     candidate: Candidate,
     known: Observation,
     claim_backoff: ClaimBackoff,
-    creates: bool,
+    /// Whether releases delete the record, so that the candidate claims an unknown record without reading it.
+    creates_first: bool,
     now: Moment,
     events: Vec<(Moment, Event)>,
 }
 
+/// Giving inputs, and comparing the results.
 impl Sequence {
-    fn new(claim_backoff: ClaimBackoff, creates: bool) -> Self {
-        let absence = if creates { Absence::Free } else { Absence::WaitsOutLease };
-        let candidate = Candidate::new(ms(POLL), absence, creates).with_claim_backoff(claim_backoff);
-        Self { candidate, known: Observation::default(), claim_backoff, creates, now: START, events: Vec::new() }
+    fn new(claim_backoff: ClaimBackoff, creates_first: bool) -> Self {
+        let absence = if creates_first { Absence::Free } else { Absence::WaitsOutLease };
+        let candidate = Candidate::new(ms(POLL), absence, creates_first).with_claim_backoff(claim_backoff);
+        Self { candidate, known: Observation::default(), claim_backoff, creates_first, now: START, events: Vec::new() }
     }
 
-    fn verdict(&self, now: Moment) -> Verdict {
-        self.known.verdict(now, if self.creates { Absence::Free } else { Absence::WaitsOutLease })
-    }
-
-    fn read_succeeded(&mut self, seen: ReadResult, by: Consistency) {
-        let (now, sent) = (self.now, SentAt(self.now));
-        self.known.observe(seen, sent, ReceivedAt(now), by);
-        self.candidate.read_succeeded(&self.known, sent, now);
-        // An answer that contradicts the obstacle is confirmed soon.
-        let blocked = matches!(self.verdict(now), Verdict::Blocked(_)) && !self.is_doubtful();
-        self.events.push((now, Event::ReadAnswered { blocked }));
-        self.events.push((now, Event::Polled(self.verdict(now))));
-    }
-
-    /// Whether the next read must be a strong one. A candidate that may not claim shows it.
-    fn is_doubtful(&self) -> bool {
-        let claim_backoff = ClaimBackoff { not_before: Moment::NEVER, ..ClaimBackoff::default() };
-        let mut other = Candidate::new(ms(POLL), Absence::WaitsOutLease, false).with_claim_backoff(claim_backoff);
-        other.next(&self.known, self.now) == Next::Read(Consistency::Strong)
-    }
-
+    /// Gives `input` to the candidate, 7 ms after the previous input, and adds it to the history.
     fn feed(&mut self, input: Input) {
         self.now = self.now.after(ms(7));
-        let (now, name) = (self.now, format!("v{}", self.events.len()));
+        let now = self.now;
+        let new_version = format!("v{}", self.events.len());
+
         match input {
-            Input::Held => self.read_succeeded(record(&name), Consistency::Strong),
-            Input::Free => self.read_succeeded(released(&name), Consistency::Strong),
+            Input::Held => self.read_succeeded(record(&new_version), Consistency::Strong),
+            Input::Free => self.read_succeeded(released(&new_version), Consistency::Strong),
             Input::Absent => self.read_succeeded(ReadResult::Absent, Consistency::Strong),
-            Input::Damaged => self.read_succeeded(ReadResult::Malformed, Consistency::Strong),
-            // With an earlier token.
+            Input::Malformed => self.read_succeeded(ReadResult::Malformed, Consistency::Strong),
             Input::Stale => {
-                self.read_succeeded(
-                    ReadResult::Record(ObservedRecord { fencing_token: Some(1), ..observed(&name) }),
-                    Consistency::Eventual,
-                );
+                let earlier_term = ObservedRecord { fencing_token: Some(1), ..observed(&new_version) };
+                self.read_succeeded(ReadResult::Record(earlier_term), Consistency::Eventual);
             }
             Input::Refused(outcome) => self.candidate.refused(outcome, now),
-            Input::Failed(transient) => self.candidate.failed(transient, now, 1.0),
+            Input::Failed { is_transient } => self.candidate.failed(is_transient, now, 1.0),
             Input::ClaimFailed(failure) => self.candidate.claim_failed(failure, now, 1.0),
             Input::NeedsOperator => self.candidate.blocked(now),
-            Input::Outage => return (0..5).for_each(|_| self.feed(Input::Failed(true))),
-            Input::Paused(paused) => self.candidate.set_paused(paused),
-            Input::Passes(pause) => self.now = now.after(ms(pause)),
+            Input::Outage => {
+                for _ in 0..5 {
+                    self.feed(Input::Failed { is_transient: true });
+                }
+                // The history has the five failures instead of the outage.
+                return;
+            }
+            Input::Paused(is_paused) => self.candidate.set_paused(is_paused),
+            Input::TimePasses(pause) => self.now = now.after(ms(pause)),
         }
+
         self.events.push((self.now, Event::Input(input)));
     }
 
-    /// How many requests have failed in a row, up to here. A refusal that showed nothing new counts as a failure.
-    fn failures(&self, end: usize) -> u32 {
-        let mut count = 0;
-        for (_, event) in self.events[..end].iter().rev() {
-            match event {
-                Event::ReadAnswered { .. } | Event::Input(Input::Refused(ObserveOutcome::Changed)) => return count,
-                Event::Input(Input::Refused(_) | Input::NeedsOperator) => return count + 1,
-                Event::Input(Input::Failed(_) | Input::ClaimFailed(_)) => count += 1,
-                Event::Input(_) | Event::Polled(_) => {}
-            }
-        }
-        count
-    }
+    fn read_succeeded(&mut self, seen: ReadResult, consistency: Consistency) {
+        let now = self.now;
+        self.known.observe(seen, SentAt(now), ReceivedAt(now), consistency);
+        self.candidate.read_succeeded(&self.known, SentAt(now), now);
 
-    /// R13: no request before this moment.
-    fn reads_from(&self) -> Moment {
-        let pauses = self.events.iter().enumerate().rev().find_map(|(place, (time, event))| {
-            let backoff = |most: u64| (POLL / 8 * (1 << self.failures(place + 1))).min(most);
-            let pause = match event {
-                Event::ReadAnswered { blocked: true } | Event::Input(Input::NeedsOperator) => SLOW_POLL,
-                Event::ReadAnswered { blocked: false } | Event::Input(Input::Refused(_)) => POLL,
-                Event::Input(Input::Failed(false) | Input::ClaimFailed(ClaimFailure::NeedsOperator)) => {
-                    backoff(SLOW_POLL)
-                }
-                Event::Input(Input::Failed(true) | Input::ClaimFailed(_)) => backoff(POLL),
-                Event::Input(_) | Event::Polled(_) => return None,
-            };
-            Some(time.after(ms(pause)))
-        });
-        pauses.unwrap_or_default()
-    }
-
-    /// R13: how many claims in a row failed before the one at this place, and until when none follows it.
-    fn failed_claim(&self, place: usize) -> Option<(u32, Moment)> {
-        let (time, Event::Input(Input::ClaimFailed(failure))) = &self.events[place] else { return None };
-        let is_end = |event: &Event| matches!(event, Event::Input(Input::Refused(_)));
-        let earlier = self.events[..place].iter().rposition(|(_, event)| is_end(event)).map_or(0, |end| end + 1);
-        let last = (earlier..place).rev().find_map(|place| self.failed_claim(place));
-        // After a long pause the failure has another cause.
-        let row = last.filter(|(_, until)| *time < until.after(ms(SLOW_POLL))).map_or(0, |(row, _)| row + 1);
-        let (first, most) = match failure {
-            ClaimFailure::NoResponse => (POLL / 4, POLL),
-            ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (POLL / 4, SLOW_POLL),
-            ClaimFailure::NotSealed => (3 * POLL, SLOW_POLL),
-        };
-        Some((row, time.after(ms((first << row).min(most)))))
-    }
-
-    /// When it may claim a free record, since other candidates go first.
-    fn claims_from(&self, now: Moment) -> Moment {
-        let last = |wanted: fn(&Event) -> bool| self.events.iter().rev().find(|(_, event)| wanted(event));
-        if let Some((_, Event::Input(Input::Paused(true)))) =
-            last(|event| matches!(event, Event::Input(Input::Paused(_))))
-        {
-            return Moment::NEVER;
-        }
-        let failed = (0..self.events.len()).rev().find_map(|place| self.failed_claim(place));
-        let polled = self.events.iter().rev().filter_map(|(time, event)| match event {
-            Event::Polled(verdict) => Some((*time, verdict)),
-            _ => None,
-        });
-        let free = polled.take_while(|(_, verdict)| matches!(verdict, Verdict::Free { .. })).last();
-        let ClaimBackoff { not_before, delay, yield_until, last_fencing_token } = self.claim_backoff;
-        let others_led = self.known.next_fencing_token() > last_fencing_token + 1;
-        let yields_until = if others_led { Moment::default() } else { yield_until };
-        let since = free.map_or(now, |(since, _)| since);
-        since.after(delay).max(failed.map_or(Moment::default(), |f| f.1)).max(not_before).max(yields_until)
-    }
-
-    /// What the rules demand now.
-    fn wanted(&mut self, now: Moment) -> Next {
+        // A response that contradicts the obstacle may mean that the obstacle is gone, so the next read is not delayed.
         let verdict = self.verdict(now);
-        self.events.push((now, Event::Polled(verdict.clone())));
-        let (reads_from, claims_from) = (self.reads_from(), self.claims_from(now));
-        let (may_read, may_claim) = (now >= reads_from, now >= claims_from);
-        let token = self.known.next_fencing_token();
-        let by = if self.is_doubtful() { Consistency::Strong } else { Consistency::Eventual };
+        let is_blocked = matches!(verdict, Verdict::Blocked(_)) && !self.is_doubtful();
+        self.events.push((now, Event::ReadSucceeded { is_blocked }));
+        self.events.push((now, Event::VerdictSeen(verdict)));
+    }
+
+    /// Compares the candidate's next step with the oracle's, now and at later times without another input.
+    fn check(&mut self) {
+        for pause in [1, 125, 250, 500, POLL, 3 * POLL, SLOW_POLL - 8, SLOW_POLL, 2 * SLOW_POLL] {
+            let mut copy = self.clone();
+            let later = self.now.after(ms(pause));
+            let next = copy.candidate.next(&copy.known, later);
+            let expected = copy.oracle_step(later);
+            assert_eq!(next, expected, "{pause} ms after {:?}", self.events);
+        }
+
+        let next = self.candidate.next(&self.known, self.now);
+        let expected = self.oracle_step(self.now);
+        assert_eq!(next, expected, "after {:?}", self.events);
+    }
+}
+
+/// The oracle. It relies on the observation, which `observations.rs` tests.
+impl Sequence {
+    /// Returns the step that the rules demand at `now`, and adds the verdict at that time to the history.
+    fn oracle_step(&mut self, now: Moment) -> Next {
+        let verdict = self.verdict(now);
+        self.events.push((now, Event::VerdictSeen(verdict.clone())));
+
+        let reads_from = self.reads_from();
+        let claims_from = self.claims_from(now);
+        let may_read = now >= reads_from;
+        let may_claim = now >= claims_from;
+        let has_failed = failures_in_a_row(&self.events) > 0;
+        let fencing_token = self.known.next_fencing_token();
+        let consistency = if self.is_doubtful() { Consistency::Strong } else { Consistency::Eventual };
+
         match verdict {
-            Verdict::Free { expected } if may_claim && self.failures(self.events.len()) == 0 => {
-                Next::Claim(claimable(expected, token))
+            Verdict::Free { expected } if may_claim && !has_failed => Next::Claim(claimable(expected, fencing_token)),
+            Verdict::Unknown if self.creates_first && may_claim && may_read => {
+                Next::Claim(claimable(None, fencing_token))
             }
-            Verdict::Unknown if self.creates && may_claim && may_read => Next::Claim(claimable(None, token)),
-            _ if may_read => Next::Read(by),
-            // A waiting candidate wakes for the first thing that it may do.
+            _ if may_read => Next::Read(consistency),
+            // A waiting candidate wakes for its next read, or earlier if a claim may become possible.
             Verdict::Free { .. } if !may_claim => Next::Wait(reads_from.min(claims_from)),
             Verdict::HeldUntil(until) => Next::Wait(reads_from.min(until)),
             _ => Next::Wait(reads_from),
         }
     }
 
-    /// Compares the candidate with the rules, now and at later times without another input.
-    fn check(&mut self) {
-        for pause in [1, 125, 250, 500, POLL, 3 * POLL, SLOW_POLL - 8, SLOW_POLL, 2 * SLOW_POLL] {
-            let (mut later, now) = (self.clone(), self.now.after(ms(pause)));
-            let next = later.candidate.next(&later.known, now);
-            assert_eq!(next, later.wanted(now), "{pause} ms after {:?}", self.events);
+    fn verdict(&self, now: Moment) -> Verdict {
+        let absence = if self.creates_first { Absence::Free } else { Absence::WaitsOutLease };
+        self.known.verdict(now, absence)
+    }
+
+    /// Whether the next read must be strongly consistent. The observation keeps that private, so this asks a new
+    /// candidate that may never claim, and whose first step is therefore a read.
+    fn is_doubtful(&self) -> bool {
+        let never_claims = ClaimBackoff { not_before: Moment::NEVER, ..ClaimBackoff::default() };
+        let mut reader = Candidate::new(ms(POLL), Absence::WaitsOutLease, false).with_claim_backoff(never_claims);
+        let first_step = reader.next(&self.known, self.now);
+        first_step == Next::Read(Consistency::Strong)
+    }
+
+    /// R13: when the next read is due. The result of the latest request decides that.
+    fn reads_from(&self) -> Moment {
+        for (index, (time, event)) in self.events.iter().enumerate().rev() {
+            let backoff = |longest: u64| {
+                let failures = failures_in_a_row(&self.events[..=index]);
+                ((POLL / 8) << failures).min(longest)
+            };
+            let pause = match event {
+                Event::ReadSucceeded { is_blocked: true } | Event::Input(Input::NeedsOperator) => SLOW_POLL,
+                Event::ReadSucceeded { is_blocked: false } | Event::Input(Input::Refused(_)) => POLL,
+                Event::Input(
+                    Input::Failed { is_transient: false } | Input::ClaimFailed(ClaimFailure::NeedsOperator),
+                ) => backoff(SLOW_POLL),
+                Event::Input(Input::Failed { is_transient: true } | Input::ClaimFailed(_)) => backoff(POLL),
+                Event::Input(_) | Event::VerdictSeen(_) => continue,
+            };
+            return time.after(ms(pause));
         }
-        let next = self.candidate.next(&self.known, self.now);
-        assert_eq!(next, self.wanted(self.now), "after {:?}", self.events);
+
+        // The first request is due at once.
+        Moment::default()
+    }
+
+    /// The earliest moment at which the candidate may claim a free record.
+    fn claims_from(&self, now: Moment) -> Moment {
+        if self.is_paused() {
+            return Moment::NEVER;
+        }
+
+        let ClaimBackoff { not_before, delay, yield_until, last_fencing_token } = self.claim_backoff;
+        let free_since = self.free_since().unwrap_or(now);
+        let mut claims_from = not_before.max(free_since.after(delay));
+
+        let has_another_led = self.known.next_fencing_token() > last_fencing_token + 1;
+        if !has_another_led {
+            claims_from = claims_from.max(yield_until);
+        }
+
+        let last_retry = (0..self.events.len()).rev().find_map(|index| self.claim_retry_after(index));
+        if let Some(retry) = last_retry {
+            claims_from = claims_from.max(retry.at);
+        }
+        claims_from
+    }
+
+    fn is_paused(&self) -> bool {
+        for (_, event) in self.events.iter().rev() {
+            if let Event::Input(Input::Paused(is_paused)) = event {
+                return *is_paused;
+            }
+        }
+        false
+    }
+
+    /// Since when every verdict that the candidate has seen was `Free`. `None` if the latest verdict is another one.
+    fn free_since(&self) -> Option<Moment> {
+        let mut since = None;
+        for (time, event) in self.events.iter().rev() {
+            match event {
+                Event::VerdictSeen(Verdict::Free { .. }) => since = Some(*time),
+                Event::VerdictSeen(_) => break,
+                Event::ReadSucceeded { .. } | Event::Input(_) => {}
+            }
+        }
+        since
+    }
+
+    /// R13: the backoff that the event at `index` has started. `None` unless that event is a failed claim.
+    fn claim_retry_after(&self, index: usize) -> Option<ClaimRetry> {
+        let (failed_at, Event::Input(Input::ClaimFailed(failure))) = &self.events[index] else { return None };
+
+        // A refused claim shows that writes reach the store, so failures before the refusal do not count.
+        let is_refusal = |(_, event): &(Moment, Event)| matches!(event, Event::Input(Input::Refused(_)));
+        let after_refusal = self.events[..index].iter().rposition(is_refusal).map_or(0, |refusal| refusal + 1);
+        let previous_retry = (after_refusal..index).rev().find_map(|earlier| self.claim_retry_after(earlier));
+
+        // A failure long after the previous backoff probably has another cause, so the count starts again.
+        let earlier_failures = match previous_retry {
+            Some(previous) if *failed_at < previous.at.after(ms(SLOW_POLL)) => previous.earlier_failures + 1,
+            Some(_) | None => 0,
+        };
+
+        let (first, longest) = match failure {
+            ClaimFailure::NoResponse => (POLL / 4, POLL),
+            ClaimFailure::Throttled | ClaimFailure::NeedsOperator => (POLL / 4, SLOW_POLL),
+            ClaimFailure::NotSealed => (3 * POLL, SLOW_POLL),
+        };
+        let pause = (first << earlier_failures).min(longest);
+        Some(ClaimRetry { earlier_failures, at: failed_at.after(ms(pause)) })
     }
 }
 
-/// R13, and which candidate goes first.
+/// How many requests have failed in a row at the end of `events`. A refusal that showed nothing new, or a report that
+/// an operator is needed, counts as the first failure of a new row.
+fn failures_in_a_row(events: &[(Moment, Event)]) -> u32 {
+    let mut count = 0;
+    for (_, event) in events.iter().rev() {
+        match event {
+            Event::ReadSucceeded { .. } | Event::Input(Input::Refused(ObserveOutcome::Changed)) => return count,
+            Event::Input(Input::Refused(_) | Input::NeedsOperator) => return count + 1,
+            Event::Input(Input::Failed { .. } | Input::ClaimFailed(_)) => count += 1,
+            Event::Input(_) | Event::VerdictSeen(_) => {}
+        }
+    }
+    count
+}
+
+/// R13: the candidate reads, waits and claims as the oracle does, with each kind of claim backoff.
 #[test]
 fn candidate_matches_oracle_for_all_input_sequences() {
     let later = |pause| START.after(ms(pause));
@@ -261,7 +344,8 @@ fn candidate_matches_oracle_for_all_input_sequences() {
     assert!(count > 30_000, "only {count}");
 }
 
-/// R13: each refusal shows a record that is free again.
+/// R13: even if each refusal shows a record that is free again, the candidate sends only three claims in a row. It then
+/// waits for a poll interval.
 #[test]
 fn third_refused_claim_is_followed_by_a_poll() {
     let mut sequence = Sequence::new(ClaimBackoff::default(), false);
