@@ -1,21 +1,26 @@
-//! The edges of the tables: cases that differ by one comparison, one number or one answer.
+//! Boundary cases that the other tables leave out: pairs of cases that differ in one comparison, number or response.
 
-use super::script::In::{Applied, Beat, Read, Refused, Send, Unknown, WorkEnded};
+use super::script::In::{Applied, Read, Refused, Renew, Send, Unknown, WorkEnded};
 use super::script::{In, Scripted, after, holding, with};
 use super::*;
 
+/// The state after `script` of a holder whose claim creates the record.
 fn creation(script: &[In]) -> Scripted {
     let mut holder = Scripted::claim(None, 1, timing(), 0);
-    script.iter().for_each(|input| holder.feed(input));
+    for input in script {
+        holder.feed(input);
+    }
     holder
 }
 
-/// Three unanswered writes, 700 ms apart from `start` on. After them a read is due.
-fn unknowns(start: u64) -> Vec<In> {
-    (0..3)
-        .zip(["b", "c", "d"])
-        .flat_map(|(n, name)| [Send(start + n * 700, name), Unknown(start + n * 700 + 10)])
-        .collect()
+/// The script of three writes that fail with an unknown outcome, 700 ms apart from `start` on. After them, the holder
+/// must read before it writes again.
+fn three_failed_writes(start: u64) -> Vec<In> {
+    let mut script = Vec::new();
+    for (sent, name) in [(start, "b"), (start + 700, "c"), (start + 1_400, "d")] {
+        script.extend([Send(sent, name), Unknown(sent + 10)]);
+    }
+    script
 }
 
 #[test]
@@ -29,7 +34,7 @@ fn accessors_return_constructed_values() {
     assert_eq!(holder.fencing_token(), 9);
 }
 
-/// R3: only a claim creates the record, and only if there was none.
+/// R3: a claim may create the record only if no record was seen. The first release of such a claim creates nothing.
 #[test]
 fn only_claims_without_record_may_create_one() {
     let mut take_over = after(&[]);
@@ -38,8 +43,8 @@ fn only_claims_without_record_may_create_one() {
     assert!(!given_up.begin(SentAt(at(20)), version("r")).or_absent, "a release creates nothing");
 }
 
-/// A claim goes on if the record that refused it is the one that it expected: at once after a read, otherwise after a
-/// pause.
+/// A claim is repeated if a response shows the record that the claim expects. After a read it is repeated at once, and
+/// after a refusal only after a pause.
 #[test]
 fn claim_continues_while_base_record_is_unchanged() {
     let claiming = |seen| vec![Send(0, "a"), Refused(10, seen)];
@@ -55,7 +60,7 @@ fn claim_continues_while_base_record_is_unchanged() {
         );
         assert_eq!(holder.step(at(11)), Step::Wait(at(60)), "{name}: no tight loop");
     }
-    let read = |seen| [unknowns(0), vec![Read(2_800, Some(seen))]].concat();
+    let read = |seen| [three_failed_writes(0), vec![Read(2_800, Some(seen))]].concat();
     for (name, mut holder) in [
         ("the expected version, held", after(&read(record("old")))),
         ("the expected version, released", after(&read(released("old")))),
@@ -68,7 +73,7 @@ fn claim_continues_while_base_record_is_unchanged() {
     assert_eq!(creation(&read(record("x"))).phase(), Phase::Refused, "another client has created the record");
 }
 
-/// R6: only a lower token is one of an earlier term.
+/// R6: a foreign record counts as a restored earlier term only if its fencing token is lower than the holder's.
 #[test]
 fn only_lower_token_counts_as_regression() {
     let found = |token| ReadResult::Record(ObservedRecord { fencing_token: Some(token), ..observed("x") });
@@ -78,7 +83,8 @@ fn only_lower_token_counts_as_regression() {
     }
 }
 
-/// R5: retries come soon, after at least half of the pause, and at least four in a heartbeat.
+/// R5: the pause before a retry doubles with each miss, up to a quarter of the heartbeat period. Jitter shortens the
+/// pause by half at most.
 #[test]
 fn retry_delay_doubles_up_to_quarter_heartbeat() {
     let mut holder = Scripted::claim(Some("old"), 3, timing(), 0);
@@ -86,7 +92,7 @@ fn retry_delay_doubles_up_to_quarter_heartbeat() {
         for (jitter, share) in [(1.0, 2), (0.0, 1)] {
             let mut holder = holder.clone();
             holder.begin(SentAt(at(miss)), version("v"));
-            holder.answer(&Response::Unknown, miss, jitter);
+            holder.respond(&Response::Unknown, miss, jitter);
             let expected = at(miss).after(ms(pause) * share / 2);
             if miss < 2 {
                 assert_eq!(holder.step(at(miss)), Step::Wait(expected), "miss {miss}, jitter {jitter}");
@@ -96,26 +102,26 @@ fn retry_delay_doubles_up_to_quarter_heartbeat() {
             }
         }
         holder.begin(SentAt(at(miss)), version("v"));
-        holder.answer(&Response::Unknown, miss, 1.0);
+        holder.respond(&Response::Unknown, miss, 1.0);
     }
 }
 
-/// A release saves no lease, so it may wait longer.
+/// The retries of a release back off for longer than those of a heartbeat, because no lease depends on them.
 #[test]
 fn release_retry_delay_doubles_up_to_heartbeat_period() {
     let mut holder = after(&holding());
     holder.work_ended(at(0));
     for (miss, pause) in (0..7_u64).zip([100_u64, 200, 400, 800, 1_600, 2_500, 2_500]) {
         holder.begin(SentAt(at(miss)), version("v"));
-        holder.answer(&Response::Unknown, miss, 1.0);
+        holder.respond(&Response::Unknown, miss, 1.0);
         assert_eq!(holder.step(at(miss)), Step::Wait(at(miss + pause)), "miss {miss}");
     }
 }
 
-/// R11: no write is sent beside a read.
+/// R11: the holder sends no write while its read is in flight.
 #[test]
 fn no_write_is_sent_during_a_read() {
-    let mut holder = after(&with(holding(), &unknowns(H)));
+    let mut holder = after(&with(holding(), &three_failed_writes(H)));
     assert_eq!(holder.step(at(H + 2_800)), Step::Read);
     holder.begin_read();
     assert_eq!(holder.step(at(H + 2_801)), Step::Wait(at(V)));
@@ -123,23 +129,24 @@ fn no_write_is_sent_during_a_read() {
     assert_eq!(holder.step(at(H + 2_810)), Step::Send);
 }
 
-/// R3: a condition names the last acknowledged version, the latest unanswered ones, and its own: four at most.
+/// R3: a condition accepts at most four versions: the last acknowledged one, those of the latest pending writes, and
+/// the write's own.
 #[test]
 fn write_condition_names_at_most_four_versions() {
-    let mut holder = after(&with(holding(), &unknowns(H)));
+    let mut holder = after(&with(holding(), &three_failed_writes(H)));
     holder.begin_read();
     holder.on_read(Some(&record("a")), at(H + 2_800), 0.0);
     let write = holder.begin(SentAt(at(H + 2_900)), version("e"));
     assert_eq!(*write.accepted_versions, [version("a"), version("c"), version("d"), version("e")]);
-    holder.answer(&Response::Unknown, H + 2_910, 0.0);
-    holder.feed(&Beat(H + 2_920));
+    holder.respond(&Response::Unknown, H + 2_910, 0.0);
+    holder.feed(&Renew(H + 2_920));
     let write = holder.begin(SentAt(at(H + 2_920)), version("f"));
     assert_eq!(*write.accepted_versions, [version("a"), version("d"), version("e"), version("f")]);
     holder.feed(&Applied(H + 2_930));
     assert_eq!(holder.held_until(), Some(at(H + 2_920 + V)));
 }
 
-/// R4: a claim that has failed for a long time still recognises its own writes.
+/// R4: a holder whose claims have failed for a long time still recognises the versions of its last sixty writes.
 #[test]
 fn sixty_unanswered_writes_are_remembered() {
     let mut holder = after(&[]);
@@ -150,12 +157,12 @@ fn sixty_unanswered_writes_are_remembered() {
             holder.on_read(Some(&record("old")), at(time), 0.0);
         }
         holder.begin(SentAt(at(time)), version(&format!("v{n}")));
-        holder.answer(&Response::Unknown, time + 10, 0.0);
+        holder.respond(&Response::Unknown, time + 10, 0.0);
     }
     for back in [1, 2, 30, 60] {
         let mut holder = holder.clone();
         holder.begin(SentAt(at(100_000)), version("last"));
-        holder.answer(&Response::Refused(record(&format!("v{}", 100 - back))), 100_010, 0.0);
+        holder.respond(&Response::Refused(record(&format!("v{}", 100 - back))), 100_010, 0.0);
         let sent = at((100 - back) * 1_000);
         let phase = if sent.after(ms(V)) > at(100_010) { Phase::Holding } else { Phase::Releasing };
         assert_eq!(holder.phase(), phase, "{back} writes ago");
@@ -177,7 +184,8 @@ mod follower {
         assert_eq!((gone.held_until(), gone.known_since(&version("x"))), (None, None));
     }
 
-    /// Only a stale read shows a record held again after its release without a new version.
+    /// A release may keep the version. A read that then shows this version as held is probably stale, so it counts only
+    /// if it is strongly consistent.
     #[test]
     fn stale_read_does_not_undo_release() {
         let mut known = observation(&[(100, released("x"))]);
@@ -194,7 +202,7 @@ mod follower {
         assert_eq!(observe(&mut known, 200, changed, Consistency::Eventual), ObserveOutcome::Changed, "still released");
     }
 
-    /// R2: sixteen earlier versions are recognised as stale.
+    /// R2: a read that shows one of the sixteen versions before the latest is recognised as stale.
     #[test]
     fn last_sixteen_versions_are_recognised_as_stale() {
         let names: Vec<String> = (0..=17).map(|n| format!("v{n}")).collect();
@@ -220,7 +228,8 @@ mod follower {
         assert_eq!(candidate.next(&free, at(201)), Next::Wait(at(200 + 10_000)), "although the record is free");
     }
 
-    /// A record that is restored as it was looks stale, until a strong read confirms it.
+    /// If a malformed record is repaired with its previous version, that version looks stale until a strongly
+    /// consistent read confirms it.
     #[test]
     fn record_after_damage_is_confirmed_by_strong_read() {
         let mut known = observation(&[(100, record("x")), (200, ReadResult::Malformed)]);
@@ -233,7 +242,8 @@ mod follower {
         assert_eq!(candidate.next(&known, at(11_210)), Next::Read(Consistency::Strong));
     }
 
-    /// R2: after the clock went back, nobody knows how long a record has been unchanged.
+    /// R2: after the clock went back, the follower can't know how long the record has been unchanged, so it waits for a
+    /// whole lease again.
     #[test]
     fn restarted_wait_lasts_whole_lease() {
         for (seen, wait) in [(None, Some(ms(L))), (Some(ReadResult::Absent), None), (Some(ReadResult::Malformed), None)]
@@ -273,7 +283,7 @@ mod follower {
     }
 }
 
-/// Every write contains the heartbeat period and the announced end.
+/// Every write tells followers the holder's heartbeat period and its announced end, if the holder has them.
 #[test]
 fn writes_announce_heartbeat_interval_and_planned_end() {
     let plan = |holder: &mut Scripted, sent| holder.begin(SentAt(at(sent)), version("p")).plan;
@@ -287,15 +297,16 @@ fn writes_announce_heartbeat_interval_and_planned_end() {
     let mut leaving = after(&holding());
     assert_eq!(leaving.announce(at(100), ms(1_000), ms(5_000)), Some(at(H + 250)));
     assert_eq!(plan(&mut leaving, 110), announced(H + 250 - 110));
-    leaving.answer(&Response::Applied, 120, 0.0);
+    leaving.respond(&Response::Applied, 120, 0.0);
     assert_eq!(leaving.step(at(130)), Step::Wait(at(H)), "the schedule stands");
     assert_eq!(plan(&mut leaving, H), announced(250), "again");
-    leaving.answer(&Response::Applied, H + 10, 0.0);
+    leaving.respond(&Response::Applied, H + 10, 0.0);
     leaving.resign();
     assert_eq!(plan(&mut leaving, 2 * H).ending, Some(Duration::ZERO), "while work drains");
 }
 
-/// An announced end waits until followers have read the record once, within its limit, and only if they can read of it.
+/// An announced end is due when every follower has read the announcement, but after the maximum notice at the latest.
+/// Nothing is announced while heartbeats fail or are slow, because followers would not see it.
 #[test]
 fn announced_release_waits_until_followers_can_read_it() {
     let (poll, most) = (ms(1_000), ms(5_000));
@@ -318,6 +329,6 @@ fn announced_release_waits_until_followers_can_read_it() {
     let on_demand = HolderTiming { renewal: Renewal::OnDemand, ..timing() };
     let mut on_demand_holder = Scripted::claim(None, 1, on_demand, 0);
     on_demand_holder.begin(SentAt(at(0)), version("a"));
-    on_demand_holder.answer(&Response::Applied, 10, 0.0);
+    on_demand_holder.respond(&Response::Applied, 10, 0.0);
     assert_eq!(on_demand_holder.announce(at(100), poll, most), Some(at(1_350)), "it has no schedule");
 }

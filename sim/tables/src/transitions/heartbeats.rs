@@ -1,10 +1,11 @@
-//! The holder: changed leases, heartbeats on demand, late and missed writes.
+//! The heartbeats of a [`Holder`]: changes of the lease, renewal on demand, and writes that are late or fail.
 
 use super::script::In::*;
 use super::script::{In, Scripted, after, holding, with};
 use super::*;
 
-/// R1: a longer lease counts once it is acknowledged, a shorter one from its send, whatever the answer.
+/// R1: a longer lease counts only once its write is acknowledged. A shorter lease counts from the send of its write,
+/// whatever the response is.
 #[test]
 fn shorter_lease_applies_at_send_longer_at_response() {
     let scaled = |percent: u64| {
@@ -33,20 +34,21 @@ fn shorter_lease_applies_at_send_longer_at_response() {
         assert_eq!(holder.held_until(), Some(at(until)), "{name}");
         assert!(holder.hard_deadline() >= Some(at(until)), "{name}");
     }
-    // The longer lease is settled while a shorter one, sent after it, may still be applied.
+
+    // A refusal shows that the longer lease was applied, while later writes with a shorter lease may still be applied.
     let mut holder = renewed(longer, &[Send(H, "b"), Unknown(H + 10)]);
     holder.set_timing(shorter);
     for input in [Send(H + 100, "c"), Unknown(H + 110), Send(H + 300, "d"), Refused(H + 310, record("b"))] {
         holder.feed(&input);
     }
     assert_eq!(holder.held_until(), Some(at(H + 100 + V / 2)), "the shortest lease that may be current");
-    holder.feed(&Beat(H + 311));
+    holder.feed(&Renew(H + 311));
     holder.feed(&Send(H + 311, "e"));
     holder.feed(&Applied(H + 320));
     assert_eq!(holder.held_until(), Some(at(H + 311 + V / 2)), "nothing older can be applied any more");
 }
 
-/// Heartbeats on demand are sent from a request until one succeeds, and at no other time.
+/// A holder that renews on demand sends a heartbeat only on request, and retries that heartbeat until it succeeds.
 #[test]
 fn heartbeats_on_demand_are_sent_only_on_request() {
     let terms = HolderTiming { renewal: Renewal::OnDemand, ..timing() };
@@ -56,7 +58,7 @@ fn heartbeats_on_demand_are_sent_only_on_request() {
     }
     assert_eq!(holder.step(at(H)), Step::Wait(at(V)), "only the deadline has a timer");
     assert_eq!(holder.overdue_at(), None, "no heartbeat is missing without a request");
-    for input in [Beat(H), Send(H, "b"), Unknown(H + 10)] {
+    for input in [Renew(H), Send(H, "b"), Unknown(H + 10)] {
         holder.feed(&input);
     }
     assert_eq!(holder.step(at(H + 10)), Step::Wait(at(H + 60)), "a miss is retried");
@@ -71,40 +73,42 @@ fn heartbeats_on_demand_are_sent_only_on_request() {
     assert_eq!(holder.step(at(H + 5_110)), Step::Wait(at(H + 5_160)), "a release is retried all the same");
 }
 
-/// Locks that were acquired at the same moment spread their heartbeats over half a period.
+/// The first heartbeat comes up to half a period early, so that locks that were acquired together do not renew
+/// together.
 #[test]
 fn first_heartbeats_are_jittered() {
     for (jitter, first) in [(0.0, H), (0.5, H - H / 4), (1.0, H / 2)] {
         let mut holder = Scripted::claim(None, 1, timing(), L);
         holder.feed(&Send(L, "a"));
-        holder.answer(&Response::Applied, L + 10, jitter);
+        holder.respond(&Response::Applied, L + 10, jitter);
         assert_eq!(holder.step(at(L + 11)), Step::Wait(at(L + first)), "{jitter}");
         holder.feed(&Send(L + first, "b"));
-        holder.answer(&Response::Applied, L + first + 10, jitter);
+        holder.respond(&Response::Applied, L + first + 10, jitter);
         assert_eq!(holder.step(at(L + first + 11)), Step::Wait(at(L + first + H)), "from then on a period apart");
     }
 }
 
-/// R5: a late write is one miss, and its answer is no second one.
+/// R5: a write counts as a miss when it becomes late. If that write then fails, it is not counted again.
 #[test]
 fn late_write_counts_as_one_miss() {
-    let late = with(holding(), &[Send(H, "b"), Poll(H + A - 1)]);
+    let late = with(holding(), &[Send(H, "b"), StepAt(H + A - 1)]);
     assert_eq!(after(&late).misses(), 0);
-    let late = with(late, &[Poll(H + A), Poll(H + A + 1)]);
+    let late = with(late, &[StepAt(H + A), StepAt(H + A + 1)]);
     assert_eq!(after(&late).misses(), 1);
     assert_eq!(after(&with(late.clone(), &[Unknown(H + A + 2)])).misses(), 1);
     assert_eq!(after(&with(late, &[Applied(H + A + 2)])).misses(), 0, "the heartbeat succeeded");
 }
 
-/// Users learn which heartbeat was late, and from when on one is missing.
+/// `last_late` is the send time of the latest write in flight that is late. `overdue_at` is the earliest moment at
+/// which the next heartbeat can count as late.
 #[test]
 fn late_and_overdue_heartbeats_are_reported() {
     let sent = || with(holding(), &[Send(H, "b")]);
     for (name, script, late, overdue) in [
         ("in flight", sent(), None, H + A),
-        ("late", with(sent(), &[Poll(H + A)]), Some(H), H + A),
-        ("two are late", with(sent(), &[Send(2 * H, "c"), Poll(2 * H + A)]), Some(2 * H), H + A),
-        ("answered after all", with(sent(), &[Poll(H + A), Applied(H + A + 1)]), None, 2 * H + A),
+        ("late", with(sent(), &[StepAt(H + A)]), Some(H), H + A),
+        ("two are late", with(sent(), &[Send(2 * H, "c"), StepAt(2 * H + A)]), Some(2 * H), H + A),
+        ("answered after all", with(sent(), &[StepAt(H + A), Applied(H + A + 1)]), None, 2 * H + A),
     ] {
         let holder = after(&script);
         assert_eq!(holder.last_late(), late.map(|sent| SentAt(at(sent))), "{name}");
@@ -119,7 +123,7 @@ fn successful_heartbeat_resets_miss_count() {
     assert_eq!(after(&with(missed, &[Send(H + 100, "c"), Applied(H + 110)])).misses(), 0);
 }
 
-/// The next shutdown retries a release that failed, at any time.
+/// The driver may retry a release that was given up, even long after the lease is over. A shutdown does that.
 #[test]
 fn failed_release_is_retried_on_request() {
     let given_up = || {

@@ -1,4 +1,5 @@
-//! The holder: every phase and every input, its deadlines, its schedule, and what its writes name.
+//! Tables for the [`Holder`]: its phase after every input, its deadlines, its schedule, and the conditions of its
+//! writes.
 
 use super::script::In::*;
 use super::script::{In, Scripted, after, holding, with};
@@ -14,7 +15,7 @@ fn holder_phases_handle_every_input() {
     let releasing = || with(holding(), &[Resign, WorkEnded(100), Send(100, "r")]);
     let claiming = || vec![Send(0, "a")];
     let table: Vec<(&str, Vec<In>, Phase)> = vec![
-        // Claiming
+        // Inputs in the phase `Claiming`.
         ("nothing was sent yet", vec![], Claiming),
         ("claim acknowledged", holding(), Holding),
         ("claim acknowledged when its validity is over", with(claiming(), &[Applied(V)]), Releasing),
@@ -33,7 +34,7 @@ fn holder_phases_handle_every_input() {
         ("claims do not expire", with(claiming(), &[Expire(60_000)]), Claiming),
         ("claims can't be resigned", with(claiming(), &[Resign]), Claiming),
         ("a claim is abandoned", with(claiming(), &[Abandon]), Ended(ReleaseOutcome::Expired)),
-        // Holding
+        // Inputs in the phase `Holding`.
         ("heartbeat acknowledged", with(renewing(), &[Applied(H + 10)]), Holding),
         ("heartbeat unanswered", with(renewing(), &[Unknown(H + 2_000)]), Holding),
         ("heartbeat refused by its own version", with(renewing(), &[Refused(H + 5, record("b"))]), Holding),
@@ -80,7 +81,7 @@ fn holder_phases_handle_every_input() {
         ("resigned", draining(), Draining),
         ("work ended without a resignation", with(holding(), &[WorkEnded(100)]), Releasing),
         ("abandoned", with(holding(), &[Abandon]), Ended(ReleaseOutcome::Expired)),
-        // Draining
+        // Inputs in the phase `Draining`.
         ("drained work ends", with(draining(), &[WorkEnded(100)]), Releasing),
         ("the deadline comes while draining", with(draining(), &[Expire(V)]), Lost(Loss::Deadline)),
         ("renewed while draining", with(draining(), &[Send(H, "b"), Applied(H + 1), Expire(V)]), Draining),
@@ -90,9 +91,9 @@ fn holder_phases_handle_every_input() {
             Lost(Loss::TakenOver),
         ),
         ("resigned twice", with(draining(), &[Resign]), Draining),
-        // Lost
+        // Inputs in the phase `Lost`.
         ("nothing revives: resign", with(lost(), &[Resign]), Lost(Loss::Deadline)),
-        ("nothing revives: a requested heartbeat", with(lost(), &[Beat(V + 1)]), Lost(Loss::Deadline)),
+        ("nothing revives: a requested heartbeat", with(lost(), &[Renew(V + 1)]), Lost(Loss::Deadline)),
         ("nothing revives: own version", with(renewing(), &[Expire(V), Refused(V, record("b"))]), Lost(Loss::Deadline)),
         ("nothing revives: applied", with(renewing(), &[Expire(V), Applied(V + 1)]), Lost(Loss::Deadline)),
         (
@@ -117,7 +118,7 @@ fn holder_phases_handle_every_input() {
             Ended(ReleaseOutcome::AlreadyGone),
         ),
         ("work that does not end", with(lost(), &[Abandon]), Ended(ReleaseOutcome::Expired)),
-        // Releasing
+        // Inputs in the phase `Releasing`.
         ("release confirmed", with(releasing(), &[Applied(110)]), Ended(ReleaseOutcome::Released)),
         ("release unanswered", with(releasing(), &[Unknown(2_100)]), Releasing),
         (
@@ -142,7 +143,7 @@ fn holder_phases_handle_every_input() {
         ),
         ("still held by this acquisition: released again", with(releasing(), &[Refused(110, record("a"))]), Releasing),
         ("an answer that is not awaited", with(holding(), &[Resign, WorkEnded(100), Applied(110)]), Releasing),
-        // Ended
+        // Inputs in the phases `Ended` and `Refused`.
         (
             "ended stays ended",
             with(releasing(), &[Applied(110), WorkEnded(120), Resign, Abandon, Expire(V)]),
@@ -155,7 +156,8 @@ fn holder_phases_handle_every_input() {
     }
 }
 
-/// R1: the deadline is the send plus the validity of the shortest lease that may be applied.
+/// R1: the deadline is one validity after the send of the last write that is known to be applied, however late the
+/// response came.
 #[test]
 fn deadline_counts_from_request_send_time() {
     let table: Vec<(&str, Vec<In>, Option<u64>)> = vec![
@@ -175,16 +177,17 @@ fn deadline_counts_from_request_send_time() {
     assert_eq!(after(&holding()).hard_deadline(), Some(at(9_500)), "work may drain until the hard deadline");
 }
 
-/// The schedule: heartbeats at absolute times, short pauses after a miss, and two writes in flight at most (R11).
+/// R11: heartbeats follow a fixed schedule, a failed write is retried after a short pause, and at most two writes are
+/// in flight.
 #[test]
 #[allow(clippy::too_many_lines, reason = "one table")]
 fn heartbeats_and_retries_follow_schedule() {
     let table: Vec<(&str, Vec<In>, u64, Step)> = vec![
         ("a claim is sent at once", vec![], 0, Step::Send),
         ("unanswered: a miss comes next", vec![Send(0, "a")], 100, Step::Wait(at(A))),
-        ("a late claim is followed by another", vec![Send(0, "a"), Poll(A)], A, Step::Wait(at(H))),
+        ("a late claim is followed by another", vec![Send(0, "a"), StepAt(A)], A, Step::Wait(at(H))),
         ("which does not wait for its answer", vec![Send(0, "a")], H, Step::Send),
-        ("two at most", vec![Send(0, "a"), Send(H, "b"), Poll(H + A)], 2 * H, Step::Idle),
+        ("two at most", vec![Send(0, "a"), Send(H, "b"), StepAt(H + A)], 2 * H, Step::Idle),
         ("the next heartbeat follows the absolute schedule", vec![Send(0, "a"), Applied(900)], 901, Step::Wait(at(H))),
         ("an overdue heartbeat is sent at once", holding(), H + 700, Step::Send),
         (
@@ -194,11 +197,11 @@ fn heartbeats_and_retries_follow_schedule() {
             Step::Wait(at(2 * H)),
         ),
         ("in flight: a miss comes next", with(holding(), &[Send(H, "b")]), H + 1, Step::Wait(at(H + A))),
-        ("late: it stays in flight", with(holding(), &[Send(H, "b"), Poll(H + A)]), H + A, Step::Wait(at(2 * H))),
+        ("late: it stays in flight", with(holding(), &[Send(H, "b"), StepAt(H + A)]), H + A, Step::Wait(at(2 * H))),
         ("the next heartbeat does not wait for its answer", with(holding(), &[Send(H, "b")]), 2 * H, Step::Send),
         (
             "two at most: then only the deadline counts",
-            with(holding(), &[Send(H, "b"), Send(2 * H, "c"), Poll(2 * H + A)]),
+            with(holding(), &[Send(H, "b"), Send(2 * H, "c"), StepAt(2 * H + A)]),
             3 * H,
             Step::Wait(at(V)),
         ),
@@ -221,7 +224,7 @@ fn heartbeats_and_retries_follow_schedule() {
                 ],
             ),
             3 * H + 111,
-            // The next event is a miss. The next heartbeat is due at four periods.
+            // The holder wakes when the write `d` becomes late, which is before the next heartbeat at `4 * H`.
             Step::Wait(at(3 * H + 100 + A)),
         ),
         (
@@ -242,7 +245,7 @@ fn heartbeats_and_retries_follow_schedule() {
             H + 101,
             Step::Wait(at(H + 150)),
         ),
-        ("requested now", with(holding(), &[Beat(100)]), 100, Step::Send),
+        ("requested now", with(holding(), &[Renew(100)]), 100, Step::Send),
         ("nothing after the deadline", with(holding(), &[Expire(V)]), V, Step::Idle),
         ("the deadline is noticed when the holder is polled", holding(), V, Step::Idle),
         (
@@ -265,17 +268,17 @@ fn release_retries_stop_at_lease_end() {
     assert_eq!(holder.phase(), Phase::Ended(ReleaseOutcome::Unknown));
 }
 
-/// R3: what each write names.
+/// R3: the condition of a write accepts the last acknowledged version, those of pending writes, and its own version.
 #[test]
 fn write_conditions_list_possible_current_versions() {
     let mut holder = Scripted::claim(None, 1, timing(), 0);
     let claim = holder.begin(SentAt(at(0)), version("a"));
     assert!(claim.or_absent && claim.kind == WriteKind::Claim { fencing_token: 1 });
     assert_eq!(*claim.accepted_versions, [version("a")], "a creation names itself, so that repeating it is harmless");
-    holder.answer(&Response::Unknown, 100, 0.0);
+    holder.respond(&Response::Unknown, 100, 0.0);
     let again = holder.begin(SentAt(at(200)), version("b"));
     assert_eq!(*again.accepted_versions, [version("a"), version("b")]);
-    holder.answer(&Response::Applied, 210, 0.0);
+    holder.respond(&Response::Applied, 210, 0.0);
     let heartbeat = holder.begin(SentAt(at(H)), version("c"));
     assert_eq!(
         *heartbeat.accepted_versions,
@@ -283,7 +286,7 @@ fn write_conditions_list_possible_current_versions() {
         "what can't be applied any more is not named"
     );
     assert!(!heartbeat.or_absent);
-    holder.answer(&Response::Unknown, H + 1, 0.0);
+    holder.respond(&Response::Unknown, H + 1, 0.0);
     holder.work_ended(at(H + 2));
     let release = holder.begin(SentAt(at(H + 2)), version("r"));
     assert_eq!((release.kind, release.or_absent), (WriteKind::Release, false), "a release creates nothing");

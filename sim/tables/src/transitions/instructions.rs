@@ -5,35 +5,40 @@ use std::sync::Arc;
 use super::script::{In, Scripted, after, holding, with};
 use super::*;
 
+/// A candidate that operators can nominate by the name `owner`, or by the ID `host`.
 fn named(owner: &str) -> Candidate {
     let names = CandidateNames { owner: owner.into(), id: "host".into() };
     Candidate::new(ms(1_000), Absence::WaitsOutLease, false).with_names(Some(names))
 }
 
+/// A request that the leader step down, optionally in favour of `successor`.
 fn step_down(at_once: bool, successor: Option<&str>) -> Instructions {
     let candidate = successor.map(Into::into);
     let step_down = Some(Instruction { at_once, candidate, ..Instruction::default() });
     Instructions { step_down, ..Instructions::default() }
 }
 
+/// A held record with the version `name`, into which an operator has written `instructions`.
 fn instructed(name: &str, instructions: Instructions) -> ObservedRecord {
     ObservedRecord { instructions: Some(Arc::new(instructions)), ..observed(name) }
 }
 
-/// A holder that steps down when an operator asks for it.
-fn listening(script: &[In]) -> Scripted {
+/// The state after `script` of a holder that operators can ask to step down.
+fn accepting_step_down(script: &[In]) -> Scripted {
     let mut holder = after(script);
     *holder = Holder::clone(&holder).accepting_step_down();
     holder
 }
 
+/// The observation of a client that has read `record` at time 0.
 fn known(record: ObservedRecord) -> Observation {
     let mut known = Observation::default();
     known.observe(ReadResult::Record(record), SentAt(at(0)), ReceivedAt(at(0)), Consistency::Strong);
     known
 }
 
-/// The first renewal after the request is refused. The next one follows at once, and no request refuses it.
+/// A request to step down refuses the next renewal, which is how the holder learns of it. The holder repeats the
+/// renewal at once, with a condition that ignores the request.
 #[test]
 fn holder_hears_request_and_keeps_its_lease() {
     let pause = Instructions { pause: Some(Instruction::default()), ..step_down(false, None) };
@@ -42,11 +47,11 @@ fn holder_hears_request_and_keeps_its_lease() {
         (step_down(false, None), EndReason::HandedOff),
         (pause, EndReason::Paused),
     ] {
-        let mut holder = listening(&holding());
+        let mut holder = accepting_step_down(&holding());
         let renewal = holder.begin(SentAt(at(H)), version("b"));
         assert!(renewal.unless_asked);
         let seen = ReadResult::Record(instructed("a", request));
-        holder.answer(&Response::Refused(seen), H + 10, 0.0);
+        holder.respond(&Response::Refused(seen), H + 10, 0.0);
         assert_eq!((holder.held_until(), holder.misses()), (Some(at(V)), 0), "the deadline stays where it was");
         assert_eq!(holder.step(at(H + 10)), Step::Send, "the renewal that was refused follows at once");
         assert!(!holder.begin(SentAt(at(H + 10)), version("c")).unless_asked);
@@ -75,10 +80,11 @@ fn locks_and_claims_ignore_requests() {
     let mut lock = after(&with(holding(), &[In::Send(H, "b"), In::Refused(H + 10, asked)]));
     assert_eq!(lock.step_down_request(), None);
     assert!(!lock.begin(SentAt(at(H + 20)), version("c")).unless_asked);
-    // The request was for the term that this claim ends.
+
+    // A claim ignores a request in the record that it replaces, because that request was meant for the previous term.
     let earlier = ReadResult::Record(instructed("old", step_down(true, None)));
-    let mut claiming = listening(&[In::Send(0, "a")]);
-    claiming.answer(&Response::Refused(earlier), 10, 0.0);
+    let mut claiming = accepting_step_down(&[In::Send(0, "a")]);
+    claiming.respond(&Response::Refused(earlier), 10, 0.0);
     assert_eq!(claiming.step_down_request(), None);
 }
 
@@ -106,7 +112,7 @@ fn paused_record_is_read_and_not_claimed() {
     assert!(matches!(candidate.next(&known, at(5 * L)), Next::Claim(_)), "it was resumed");
 }
 
-/// The leader steps down for whoever accepts, so a candidate that could not lead does not accept.
+/// The leader steps down as soon as the nominee accepts, so a candidate that could not lead must not accept.
 #[test]
 fn only_ready_candidates_accept_nominations() {
     let nominate = |nominee: &str| {
@@ -132,7 +138,8 @@ fn only_ready_candidates_accept_nominations() {
     }
     let both = Instructions { nomination: nominate("next").nomination, ..step_down(false, None) };
     assert!(!accepts(&ready, instructed("a", both)), "the leader steps down already");
-    // The work of its last term has failed, so it claims nothing for a while.
+
+    // A candidate that is backing off, for example because its work has failed, accepts only when it may claim again.
     let waits = named("next").with_claim_backoff(ClaimBackoff { not_before: at(30_000), ..ClaimBackoff::default() });
     let accepts_from = (0..40_000).step_by(1_000).find(|time| accepts_at(*time, &waits, nominated.clone()));
     assert_eq!(accepts_from, Some(30_000));

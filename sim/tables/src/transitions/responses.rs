@@ -1,4 +1,4 @@
-//! The holder: what answers prove, in whatever order they arrive.
+//! What responses prove to a [`Holder`], in whatever order they arrive.
 
 use super::script::In::*;
 use super::script::{In, Scripted, after, holding, with};
@@ -20,7 +20,9 @@ fn read_resolves_three_unconfirmed_writes() {
         let holder = after(&with(script.clone(), &[Read(H + 2_800, seen)]));
         assert_eq!((holder.phase(), holder.held_until()), (phase, held.map(at)), "{name}");
     }
-    // A write that the condition leaves out is still remembered, if it is applied late.
+
+    // The condition of `e` has no room for the version `b`. If `b` is applied late and refuses `e`, the holder still
+    // recognises that version as its own.
     let late =
         with(script, &[Read(H + 2_800, Some(record("a"))), Send(H + 2_900, "e"), Refused(H + 2_950, record("b"))]);
     assert_eq!(after(&late).phase(), Phase::Holding);
@@ -65,7 +67,7 @@ fn read_resolves_unconfirmed_claims() {
     assert_eq!(creation.phase(), Phase::Claiming, "absent: the claim is repeated");
 }
 
-/// R11: two writes are in flight. Each answer counts from its own send, whatever the order.
+/// R11: with two writes in flight, each response counts from the send of its own write, whichever response comes first.
 #[test]
 #[allow(clippy::too_many_lines, reason = "one table")]
 fn responses_count_from_own_send_in_any_order() {
@@ -115,7 +117,7 @@ fn responses_count_from_own_send_in_any_order() {
         ("one fails", with(two(), &[to("b", Unknown(end - 1))]), Phase::Holding, Some(V)),
         (
             "a late answer counts too",
-            with(two(), &[Poll(end - 2), to("b", Applied(end - 1))]),
+            with(two(), &[StepAt(end - 2), to("b", Applied(end - 1))]),
             Phase::Holding,
             Some(H + V),
         ),
@@ -154,18 +156,20 @@ fn responses_count_from_own_send_in_any_order() {
         let holder = after(&script);
         assert_eq!((holder.phase(), holder.held_until()), (phase, until.map(at)), "{name}");
     }
-    // R1: a shorter lease counts while its write is in flight, whichever answer comes first.
+
+    // R1: a shorter lease counts while its write is in flight, even if the write before it is acknowledged meanwhile.
     let half = HolderTiming { lease: ms(L / 2), validity: ms(V / 2), hard_limit: ms(4_500), ..timing() };
     let mut holder = after(&with(holding(), &[Send(H, "b")]));
     holder.set_timing(half);
-    for input in [Beat(H + 100), Send(H + 100, "c"), to("b", Applied(H + 200))] {
+    for input in [Renew(H + 100), Send(H + 100, "c"), to("b", Applied(H + 200))] {
         holder.feed(&input);
     }
     assert_eq!(holder.held_until(), Some(at(H + 100 + V / 2)));
 }
 
-/// R4: a write is refused by an earlier version of this acquisition that it does not name. Another write, which names
-/// that version, is applied and answered first. The refusal shows an overwritten version, and is no loss.
+/// R4: the write `f` is refused by `c`, an earlier version of this acquisition that its condition does not accept. The
+/// write `e`, which does accept `c`, is then applied, and its response arrives first. So the refusal shows a version
+/// that the holder has overwritten itself, which proves no loss.
 #[test]
 fn refusal_with_outdated_record_is_no_loss() {
     let unknown = |n: u64, name| vec![Send(H + n * 700, name), Unknown(H + n * 700 + 10)];
@@ -174,7 +178,7 @@ fn refusal_with_outdated_record_is_no_loss() {
         unknown(0, "b"),
         unknown(1, "c"),
         unknown(2, "d"),
-        vec![Read(H + 2_800, Some(record("b"))), Beat(H + 2_900), Send(H + 2_900, "e"), Beat(H + 3_000)],
+        vec![Read(H + 2_800, Some(record("b"))), Renew(H + 2_900), Send(H + 2_900, "e"), Renew(H + 3_000)],
     ]
     .concat();
     let mut holder = after(&script);
@@ -183,14 +187,15 @@ fn refusal_with_outdated_record_is_no_loss() {
     holder.feed(&To("e", Applied(H + 3_100).into()));
     holder.feed(&To("f", Refused(H + 3_200, record("c")).into()));
     assert_eq!((holder.phase(), holder.held_until()), (Phase::Holding, Some(at(H + 2_900 + V))));
-    holder.feed(&Beat(H + 3_300));
+    holder.feed(&Renew(H + 3_300));
     holder.feed(&Send(H + 3_300, "g"));
     holder.feed(&Refused(H + 3_400, record("c")));
     assert_eq!(holder.phase(), Phase::Lost(Loss::TakenOver), "an overwritten version of this acquisition never recurs");
 }
 
-/// R4: where records are deleted, two claims create the record. One was refused by the last holder's record, and the
-/// other one was applied after that was deleted. The refusal is answered last.
+/// R4: where releases delete records, a holder may send two claims that create the record. The previous holder's record
+/// refuses one claim, and the other claim is applied after that record is deleted. The refusal arrives last, and must
+/// not end the lease.
 #[test]
 fn late_refusal_of_creation_keeps_held_lease() {
     let claims = || {
@@ -204,7 +209,7 @@ fn late_refusal_of_creation_keeps_held_lease() {
         let mut holder = claims();
         holder.feed(&To("b", Refused(H + 20, seen).into()));
         assert_eq!((holder.phase(), holder.held_until()), (Phase::Holding, Some(at(V))), "{name}");
-        holder.feed(&Beat(H + 30));
+        holder.feed(&Renew(H + 30));
         holder.feed(&Send(H + 30, "c"));
         holder.feed(&Refused(H + 40, record("x")));
         assert_eq!(holder.phase(), Phase::Lost(Loss::TakenOver), "{name}: a renewal shows the record as it is now");
@@ -214,12 +219,13 @@ fn late_refusal_of_creation_keeps_held_lease() {
     assert_eq!(adopted.phase(), Phase::Lost(Loss::ReleasedByAnother), "its own record, released by another client");
 }
 
-/// R11: a read may show less than a write that was settled after the read was sent.
+/// R11: if a write is acknowledged while a read is in flight, the read may show a version that is overwritten by now.
+/// The holder must ignore that read.
 #[test]
 fn read_overtaken_by_write_is_ignored() {
     let unknown = |n: u64, name| vec![Send(H + n * 700, name), Unknown(H + n * 700 + 10)];
     let mut script = [holding(), unknown(0, "b"), unknown(1, "c"), vec![Send(H + 1_400, "d")]].concat();
-    script.push(Beat(H + 1_500));
+    script.push(Renew(H + 1_500));
     let mut holder = after(&script);
     assert_eq!(holder.step(at(H + 1_500)), Step::Read, "three versions may be current, and one write is in flight");
     holder.begin_read();

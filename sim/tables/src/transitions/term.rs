@@ -1,9 +1,12 @@
-//! The term: every phase and every input.
+//! The steps of a [`Term`], in every phase and for every input.
 //!
-//! Written from the rules. R7: a voluntary end cancels the token, renews the lease while work drains within its
-//! timeout, and then releases. A forced end renews nothing, and its drain is bounded by the hard deadline. R8: nothing
-//! that is over is revived. R9: a deadline counts whenever it is noticed. I5: the token is cancelled before the
-//! release, and no release is sent while work runs.
+//! The expected results follow from these rules:
+//!
+//! - R7: a voluntary end fires the cancellation token, renews the lease while the work drains, and then releases the
+//!   lease. After a forced end nothing is renewed, and the work may drain until the hard deadline.
+//! - R8: a lease that has ended is never revived.
+//! - R9: a deadline that has passed ends the lease, however late the driver notices it.
+//! - I5: the cancellation token fires before the release, and no release is sent while work runs.
 
 mod checks;
 mod timers;
@@ -15,7 +18,8 @@ use super::*;
 const DRAIN: u64 = 5_000;
 /// The hard deadline of a lease whose last acknowledged write was sent at 0.
 const HARD: u64 = 9_500;
-/// When an end is due that was announced between 0 and 1,500: followers have read the next heartbeat by then.
+/// When a planned end begins if it was announced in the first 1,500 ms. By then followers have read the first
+/// heartbeat.
 const ANNOUNCED: u64 = H + 250;
 
 fn policy() -> TermPolicy {
@@ -30,27 +34,28 @@ fn policy() -> TermPolicy {
     }
 }
 
-/// One input, after which the driver does what the term asks for.
+/// One input to a term or to its holder.
 #[derive(Debug, Clone)]
 enum Event {
-    /// Time passes.
+    /// Nothing happens except that time passes.
     Time,
+    /// A voluntary end is requested.
     Leave(EndReason),
-    /// Work has ended, and its leadership is dropped.
+    /// The work has ended, and has dropped its leadership.
     WorkEnds,
     /// The user of a lock has dropped its handle.
     HandleDropped,
-    /// Work does this without waking the driver.
+    /// The work feeds its watchdog. That does not wake the driver, so the term takes no step.
     WatchdogFed,
     HeartbeatRequested,
-    /// The whole process was paused.
+    /// The driver notices that the whole process was paused.
     Paused,
     ClockWentBack,
     Holder(In),
 }
 use Event::*;
 
-/// A term and its holder, driven as in the crate.
+/// A term with its holder and its work, which the test drives as the library's driver does.
 #[derive(Debug, Clone)]
 struct Driven {
     holder: Scripted,
@@ -59,69 +64,85 @@ struct Driven {
 }
 
 impl Driven {
-    /// A lease whose claim was sent at 0, handed out at 10 ms, with work in progress.
+    /// A term with work in progress. Its claim was sent at time 0, and its lease was handed out at 10 ms.
     fn new(policy: TermPolicy) -> Self {
         let work = Work { in_progress: true, watchdog_fed: Some(at(10)), ..Work::NONE };
         Self { holder: script::after(&holding()), term: Term::new(policy, at(10)), work }
     }
 
-    /// A lock: its user has a handle, and no work that the keeper counts.
+    /// The term of a lock. Its user has a handle, but runs no work under a guard.
     fn lock() -> Self {
         let mut driven = Self::new(policy());
         driven.work = Work { handle_exists: true, ..Work::NONE };
         driven
     }
 
-    /// What the term asks for after this event.
+    /// Applies `event` at `time`, and returns the steps that the term then takes before it waits.
     fn on(&mut self, time: u64, event: &Event) -> Vec<TermStep> {
+        let now = at(time);
         match event {
             Time => {}
-            Leave(reason) => self.term.leave(*reason, &mut self.holder, at(time)),
+            Leave(reason) => self.term.leave(*reason, &mut self.holder, now),
             WorkEnds => self.work.in_progress = false,
             HandleDropped => self.work.handle_exists = false,
             WatchdogFed => {
-                self.work.watchdog_fed = Some(at(time));
+                self.work.watchdog_fed = Some(now);
                 return Vec::new();
             }
             HeartbeatRequested => self.term.request_heartbeat(),
             Paused => self.term.clock_jumped(),
             ClockWentBack => {
-                self.holder.clock_went_back(at(time));
+                self.holder.clock_went_back(now);
                 self.term.clock_jumped();
             }
             Holder(input) => self.holder.feed(input),
         }
-        let mut acts = Vec::new();
+
+        self.step_until_wait(now)
+    }
+
+    fn step_until_wait(&mut self, now: Moment) -> Vec<TermStep> {
+        let mut steps = Vec::new();
         loop {
-            let before = self.holder.phase();
-            match self.term.step(&mut self.holder, self.work, at(time)) {
-                TermStep::Wait => return acts,
-                act => acts.push(act),
+            let phase_before = self.holder.phase();
+            let step = self.term.step(&mut self.holder, self.work, now);
+            if step == TermStep::Wait {
+                return steps;
             }
-            // I5: work that began until the token was cancelled is counted before anything is released.
-            let released = !matches!(before, Phase::Releasing) && self.holder.phase() == Phase::Releasing;
-            assert!(
-                !(released && matches!(acts.last(), Some(TermStep::Cancel(_)))),
-                "cancelled and released in one step"
-            );
-            assert!(acts.len() < 10, "{acts:?} without an end");
+
+            // I5: the driver must count the work again after the cancellation token has fired and before the release,
+            // because work may have begun just before the cancellation.
+            let began_release = phase_before != Phase::Releasing && self.holder.phase() == Phase::Releasing;
+            if matches!(step, TermStep::Cancel(_)) {
+                assert!(!began_release, "cancelled and released in one step");
+            }
+
+            steps.push(step);
+            assert!(steps.len() < 10, "{steps:?} without an end");
         }
     }
 
+    /// Applies all `events`, and returns the steps that the term has taken, each with its time.
     fn after(&mut self, events: &[(u64, Event)]) -> Vec<(u64, TermStep)> {
-        let acts = events.iter().flat_map(|(time, event)| self.on(*time, event).into_iter().map(|act| (*time, act)));
-        acts.collect()
+        let mut timed_steps = Vec::new();
+        for (time, event) in events {
+            for step in self.on(*time, event) {
+                timed_steps.push((*time, step));
+            }
+        }
+        timed_steps
     }
 }
 
-/// A heartbeat at this time that shows another client's record.
+/// The events of a heartbeat that is sent at `time`, and is refused by another client's record.
 fn taken_over(time: u64) -> [(u64, Event); 3] {
     let refused = In::Refused(time, record("x"));
-    [(time, Holder(In::Beat(time))), (time, Holder(In::Send(time, "b"))), (time, Holder(refused))]
+    [(time, Holder(In::Renew(time))), (time, Holder(In::Send(time, "b"))), (time, Holder(refused))]
 }
 
+/// Events, each with its time.
 type Script = Vec<(u64, Event)>;
-/// What happens, what the term asks for then, and the phase that follows.
+/// Further events, the steps that the term must then take, and the holder's phase after those steps.
 type Row = (Script, Vec<TermStep>, Phase);
 
 #[test]
@@ -142,11 +163,11 @@ fn term_phases_handle_every_input() {
             vec![
                 (leave(HandedOff), vec![], Holding),
                 (leave(Resigned), vec![Cancel(Resigned)], Draining),
-                // The driver reports the end of work as a resignation.
+                // The end of the work alone does not end the term, because the driver requests that by `Term::leave`.
                 (ends.clone(), vec![], Holding),
                 (lost.clone(), vec![Cancel(TakenOver)], Lost(Loss::TakenOver)),
                 (deadline.clone(), vec![Cancel(Deadline)], Lost(Loss::Deadline)),
-                // The process was paused until then, and nothing has noticed it yet.
+                // The process was paused until the deadline, and the user resigns before the driver has noticed that.
                 (vec![(V, Leave(Resigned))], vec![Cancel(Deadline)], Lost(Loss::Deadline)),
             ],
         ),
@@ -155,13 +176,13 @@ fn term_phases_handle_every_input() {
             vec![(100, Leave(HandedOff))],
             vec![
                 (leave(EndReason::ShutDown), vec![], Holding),
-                // The first reason is kept.
+                // A resignation begins the end at once, but the end keeps the reason that was announced.
                 (leave(Resigned), vec![Cancel(HandedOff)], Draining),
                 (ends.clone(), vec![], Holding),
                 (lost.clone(), vec![Cancel(TakenOver)], Lost(Loss::TakenOver)),
                 (vec![(ANNOUNCED - 1, Time)], vec![], Holding),
                 (vec![(ANNOUNCED, Time)], vec![Cancel(HandedOff)], Draining),
-                // The process was paused until then.
+                // The process was paused from before the announced end until the deadline.
                 (deadline.clone(), vec![Cancel(Deadline)], Lost(Loss::Deadline)),
             ],
         ),
@@ -182,7 +203,7 @@ fn term_phases_handle_every_input() {
                     Ended(ReleaseOutcome::Expired),
                 ),
                 (deadline.clone(), vec![Cancel(Deadline), EndValidity], Ended(ReleaseOutcome::Expired)),
-                // No earlier instant means anything any more, so no time is left.
+                // After the clock went back, the elapsed time is unknown, so the work gets no more time to drain.
                 (
                     vec![(400, ClockWentBack)],
                     vec![Cancel(EndReason::ClockWentBack), EndValidity],
@@ -242,8 +263,8 @@ fn term_phases_handle_every_input() {
     }
 }
 
-/// R7, R9: each forced end cancels the token for its own reason. Only a lease that may still be in the record is
-/// released.
+/// R7, R9: each forced end fires the cancellation token with its own reason. The lease is released only if the record
+/// may still show it.
 #[test]
 fn forced_ends_cancel_with_their_reason() {
     use EndReason::{ClockWentBack as Back, Deadline, RecordGone, ReleasedByAnother, TakenOver, TokenRegressed};
@@ -264,7 +285,7 @@ fn forced_ends_cancel_with_their_reason() {
         let mut driven = Driven::new(policy());
         let acts = driven.after(&events);
         assert_eq!(acts[0].1, TermStep::Cancel(reason), "{reason}");
-        // After the clock went back no deadline is left for work to drain until.
+        // After the clock went back, the work gets no time to drain, so `EndValidity` follows at once.
         assert_eq!(acts.len(), if reason == Back { 2 } else { 1 }, "{reason}: {acts:?}");
         driven.on(V + 100, &WorkEnds);
         assert_eq!(driven.holder.phase(), phase, "{reason}");
@@ -299,7 +320,8 @@ fn lease_that_is_given_up_after_its_deadline_is_lost() {
     }
 }
 
-/// R7: the lease stays valid and is renewed while work drains after a voluntary end, and after a forced end it is not.
+/// R7: after a voluntary end, the lease stays valid and is renewed while the work drains. After a forced end, the lease
+/// is invalid and is not renewed.
 #[test]
 fn lease_is_renewed_while_draining_voluntarily() {
     let mut driven = Driven::new(policy());
@@ -312,7 +334,8 @@ fn lease_is_renewed_while_draining_voluntarily() {
     assert_eq!((lost.holder.held_until(), lost.holder.step(at(V))), (None, Step::Idle));
 }
 
-/// A planned end waits until followers have read of it, if they can read of it at all.
+/// A planned end waits until followers have read its announcement. If the announcement can't reach them, the end begins
+/// at once.
 #[test]
 fn planned_ends_are_announced_if_heartbeats_succeed() {
     let planned = [EndReason::HandedOff, EndReason::Paused, EndReason::MaxTerm, EndReason::ShutDown];
@@ -325,14 +348,16 @@ fn planned_ends_are_announced_if_heartbeats_succeed() {
     let without_notice = TermPolicy { notice: Duration::ZERO, ..policy() };
     let at_once = [(100, TermStep::Cancel(EndReason::ShutDown))];
     assert_eq!(Driven::new(without_notice).on(100, &Leave(EndReason::ShutDown)), [at_once[0].1]);
-    // The announcement goes out with a heartbeat now.
+
+    // The holder sends an extra heartbeat at once, which carries the announcement.
     let mut driven = Driven::new(policy());
     driven.on(100, &Leave(EndReason::ShutDown));
     assert!(driven.term.is_ending());
     assert_eq!(driven.holder.step(at(100)), Step::Send);
     let write = driven.holder.begin(SentAt(at(100)), version("b"));
     assert_eq!(write.plan.ending, Some(ms(ANNOUNCED - 100)));
-    // It fails, so followers would not read of it.
+
+    // That heartbeat fails. Followers may not see the announcement, so the end does not wait for them.
     let acts = driven.on(200, &Holder(In::Unknown(200)));
     assert_eq!(acts, [TermStep::Cancel(EndReason::ShutDown)]);
     let mut failing = Driven::new(policy());
@@ -340,13 +365,13 @@ fn planned_ends_are_announced_if_heartbeats_succeed() {
     assert_eq!(failing.on(H + 20, &Leave(EndReason::ShutDown)), [TermStep::Cancel(EndReason::ShutDown)]);
 }
 
-/// R5: a miss does not end a term, unless the policy wants it.
+/// R5: a miss ends a term only if the policy has `end_at_first_miss`.
 #[test]
 fn first_miss_ends_term_only_by_policy() {
     let eager = TermPolicy { end_at_first_miss: true, ..policy() };
     let send = (H, Holder(In::Send(H, "b")));
     for (name, miss) in
-        [("an error", (H + 10, Holder(In::Unknown(H + 10)))), ("no answer in time", (H + A, Holder(In::Poll(H + A))))]
+        [("an error", (H + 10, Holder(In::Unknown(H + 10)))), ("no answer in time", (H + A, Holder(In::StepAt(H + A))))]
     {
         let (time, events) = (miss.0, [send.clone(), miss]);
         assert_eq!(Driven::new(policy()).after(&events), [], "{name}");
@@ -356,8 +381,8 @@ fn first_miss_ends_term_only_by_policy() {
     }
 }
 
-/// R7: where work does not stop the process is aborted, after a moment to log why. Work that stops in that moment is
-/// released.
+/// R7: with `OnDrainTimeout::Abort`, work that does not stop in time aborts the process, after a short delay for
+/// logging the reason. If the work stops during that delay, the lease is released instead.
 #[test]
 fn drain_timeout_aborts_process_by_policy() {
     let aborts = TermPolicy { on_drain_timeout: OnDrainTimeout::Abort, ..policy() };
@@ -368,7 +393,7 @@ fn drain_timeout_aborts_process_by_policy() {
         assert_eq!(driven.on(bound - 1, &Time), [], "{name}");
         assert_eq!(driven.on(bound, &Time), [TermStep::LogAbort], "{name}");
         let wake = driven.term.wake_at(&driven.holder, None, at(bound)).expect("it aborts by itself");
-        // The guard time is what is left until another holder may act.
+        // The abort must come within the guard time of 250 ms, because another holder may act after that.
         assert!(wake > at(bound) && wake < at(bound + 250), "{name}: {wake:?}");
         let mut stopped = driven.clone();
         assert_eq!(stopped.on(bound + 10, &WorkEnds), [TermStep::EndValidity], "{name}: it has stopped after all");
@@ -378,7 +403,8 @@ fn drain_timeout_aborts_process_by_policy() {
     }
 }
 
-/// I5: the user of a lock that expired has until the hard deadline to notice, and is not overtaken by a release.
+/// I5: the user of an expired lock has until the hard deadline to notice the expiry. No release is sent while that user
+/// has the handle, because another client could then acquire the lock at once.
 #[test]
 fn expired_lock_is_released_after_its_handle_is_dropped() {
     use TermStep::{Cancel, EndValidity};
@@ -414,7 +440,8 @@ fn expired_lock_is_released_after_its_handle_is_dropped() {
     }
 }
 
-/// A term is ending as soon as its end is announced. Work drains from the cancelled token until it ends.
+/// A term is ending as soon as its end is announced. Its work drains only from when the cancellation token fires, until
+/// the work ends.
 #[test]
 fn term_is_ending_before_its_work_drains() {
     let leave = |reason| vec![(100, Leave(reason))];
@@ -442,7 +469,8 @@ fn maximum_term_is_a_planned_end() {
     assert_eq!(driven.after(&[(ANNOUNCED, Time)]), [(ANNOUNCED, TermStep::Cancel(EndReason::MaxTerm))]);
 }
 
-/// Work must be found unresponsive twice: after a pause of the whole process it has had no chance to feed its watchdog.
+/// Work must be found unresponsive twice before the term ends. The first time may follow a pause of the whole process,
+/// in which the work had no chance to feed its watchdog.
 #[test]
 fn unresponsive_work_is_confirmed_before_term_ends() {
     let watched = || Driven::new(TermPolicy { watchdog_timeout: Some(ms(2_000)), ..policy() });

@@ -1,8 +1,10 @@
-//! What follows from the checks of users: a promise of time, or a refusal because heartbeats are missing.
+//! How a term ends after user code has checked its lease. A successful check promises the user time, and a check that
+//! fails because heartbeats are missing tells the work to stop.
 
 use super::*;
 
-/// R7: a lock that is ended without its handle is kept while ensured time is left, within the drain timeout.
+/// R7: if a lock is ended while user code has its handle, the release waits for the time that `ensure` has promised. If
+/// the drain timeout comes first, the lease expires instead.
 #[test]
 fn release_waits_for_ensured_time() {
     use Phase::{Draining, Ended, Releasing};
@@ -26,7 +28,8 @@ fn release_waits_for_ensured_time() {
     }
 }
 
-/// Only a resignation follows from the refusal. Every other reason has a cause of its own.
+/// If work resigns after a check has told it that heartbeats are missing, the end reason is `Deadline`. Other reasons
+/// are reported unchanged, because the failed check is not their cause.
 #[test]
 fn resignation_after_a_refused_check_is_a_missed_deadline() {
     use EndReason::{Deadline, Resigned, WorkEnded, WorkFailed};

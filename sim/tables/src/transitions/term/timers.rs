@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// R11: a requested heartbeat waits for room. One that only carries data comes a quarter of a heartbeat after the last
-/// at the soonest.
+/// R11: a requested heartbeat waits until fewer than two writes are in flight. A heartbeat that only stores a lock's
+/// data also waits for a quarter of the heartbeat period after the previous requested heartbeat.
 #[test]
 fn requested_heartbeats_wait_for_room() {
     let mut driven = Driven::new(policy());
@@ -19,7 +19,9 @@ fn requested_heartbeats_wait_for_room() {
     assert_ne!(driven.holder.step(at(300)), Step::Send);
     driven.on(400, &Holder(In::Applied(400)));
     assert_eq!(driven.holder.step(at(400)), Step::Send, "as soon as one is answered");
-    // It is sent while work drains, too. The caller gets an error at once when the lease is over.
+
+    // While the work drains, a request to store data still has to wait. Once the lease has ended, the request is taken
+    // at once, so that its caller gets the error without delay.
     driven.on(450, &HeartbeatRequested);
     driven.on(500, &Leave(EndReason::Resigned));
     assert!(!driven.term.takes_data(&driven.holder, at(500)));
@@ -27,7 +29,7 @@ fn requested_heartbeats_wait_for_room() {
     assert!(driven.term.takes_data(&driven.holder, at(500)));
 }
 
-/// When the driver must ask again if nothing else happens.
+/// `Term::wake_at` returns when the term must take its next step if no input arrives before then.
 #[test]
 fn term_wakes_driver_for_its_next_decision() {
     let watched = TermPolicy { watchdog_timeout: Some(ms(2_000)), ..policy() };
