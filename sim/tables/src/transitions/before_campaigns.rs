@@ -1,12 +1,19 @@
-//! The waits before a campaign, in seeded runs on a simulated clock whose timers fire early and late.
+//! The crash recovery and the fitness checks that precede a campaign, in seeded runs on a simulated clock.
 
 use fastrand::Rng;
 
 use super::*;
 
-/// Returns the last step of a restarted process, and when it came.
-fn succeed(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (CrashRecoveryStep, Moment, Option<Moment>) {
-    let (mut recovery, mut now, mut releases_at) = (CrashRecovery::new(at(0)), at(0), None);
+/// Runs the crash recovery of a process that starts at time 0, with timers that fire early or late. The crash file
+/// stays locked until `unlocked_at`. If the file has a release, that release may be sent `settle` ms after this process
+/// has locked the file.
+///
+/// Returns the final step, the time of that step, and the earliest time at which the release was allowed.
+fn recover(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (CrashRecoveryStep, Moment, Option<Moment>) {
+    let mut now = at(0);
+    let mut recovery = CrashRecovery::new(now);
+    let mut releases_at = None;
+
     for _ in 0..1_000 {
         match recovery.step(now) {
             CrashRecoveryStep::Lock if now < at(unlocked_at) => recovery.locked_out(now),
@@ -14,12 +21,22 @@ fn succeed(rng: &mut Rng, unlocked_at: u64, settle: Option<u64>) -> (CrashRecove
                 releases_at = settle.map(|settle| now.after(ms(settle)));
                 recovery.locked(releases_at, ms(L), now);
             }
-            CrashRecoveryStep::Wait(until) if rng.u8(..4) == 0 => now = now.after(until.since(now) / 2),
-            CrashRecoveryStep::Wait(until) => now = until.after(ms(rng.u64(..10))),
+            CrashRecoveryStep::Wait(until) => now = timer_fires_at(rng, now, until),
             last => return (last, now, releases_at),
         }
     }
-    panic!("no end");
+    panic!("the crash recovery does not end");
+}
+
+/// One timer in four fires after half of its time. The others fire less than 10 ms late.
+fn timer_fires_at(rng: &mut Rng, now: Moment, due: Moment) -> Moment {
+    let is_early = rng.u8(..4) == 0;
+    if is_early {
+        return now.after(due.since(now) / 2);
+    }
+
+    let delay = rng.u64(..10);
+    due.after(ms(delay))
 }
 
 #[test]
@@ -27,7 +44,7 @@ fn successor_releases_as_soon_as_it_may_or_campaigns_at_once() {
     for seed in 0..5_000 {
         let mut rng = Rng::with_seed(seed);
         let (unlocked_at, settle) = (rng.u64(..500), rng.bool().then(|| rng.u64(..2 * L)));
-        let (last, now, releases_at) = succeed(&mut rng, unlocked_at, settle);
+        let (last, now, releases_at) = recover(&mut rng, unlocked_at, settle);
         let is_worth_it = settle.is_some_and(|settle| settle < L);
         match last {
             CrashRecoveryStep::Release => {

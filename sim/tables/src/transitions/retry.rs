@@ -4,9 +4,16 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The moments of all tries after the first one, if each fails at once.
-fn tries(mut retry: Retry, start: Moment, mut jitter: impl FnMut() -> f64) -> Vec<Moment> {
-    std::iter::successors(Some(start), |now| retry.after_failure(*now, jitter())).skip(1).collect()
+/// The moments of all retries, if the first request fails at `start` and each retry fails at once.
+fn tries(mut retry: Retry, start: Moment, mut draw_jitter: impl FnMut() -> f64) -> Vec<Moment> {
+    let mut retries = Vec::new();
+    let mut failed_at = start;
+    loop {
+        let jitter = draw_jitter();
+        let Some(next) = retry.after_failure(failed_at, jitter) else { return retries };
+        retries.push(next);
+        failed_at = next;
+    }
 }
 
 #[test]
@@ -61,7 +68,9 @@ fn processes_that_fail_together_for_an_hour_spread_their_retries() {
             per_tenth[usize::try_from(moment.nanos() / 100_000_000).unwrap()] += 1;
         }
     }
-    // A pause takes 0.75 s on average, so 2 in 15 processes send in each tenth of a second. Without jitter all would.
+
+    // A pause takes 0.75 s on average, so 2 in 15 processes send in each tenth of a second. Without jitter, all
+    // processes would send in the same tenth. The first 5 s are left out, because the pauses are still growing then.
     let busiest = per_tenth[50..].iter().max().unwrap();
     assert!((PROCESSES * 2 / 15..PROCESSES / 3).contains(busiest), "{busiest} requests in a tenth of a second");
 }
