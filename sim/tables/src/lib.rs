@@ -1,7 +1,8 @@
-//! The state machines of `src/protocol` against tables of expected results: `cargo test -p dynamo-elector-tables`.
+//! Tests the state machines of `src/protocol` against tables of expected results and against oracles.
+//! The command is `cargo test -p dynamo-elector-tables`.
 //!
-//! This is the first test to run after an edit of the protocol. It is a package of its own because cargo chooses how to
-//! compile by the package: the simulator needs full optimisation, and the tables need a quick, incremental build.
+//! Run these tests first after an edit of the protocol. They are a package of their own because cargo's compiler
+//! settings apply per package: the simulator needs full optimisation, and the tables need a quick, incremental build.
 
 #![cfg(test)]
 

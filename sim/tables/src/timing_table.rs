@@ -1,4 +1,5 @@
-//! The inequalities between the durations: for every profile, and for timings that break them.
+//! The inequalities that the durations of a [`Timing`] must satisfy: all profiles satisfy them, and settings that break
+//! them are refused.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ fn profiles_satisfy_inequalities_and_documented_drift() {
         assert!((seconds(timing.hard_limit()) - (l * ratio - g)).abs() < 1e-6, "{name}");
         assert!((g - (0.02 * l).max(0.25)).abs() < 1e-9, "{name}");
         assert!(timing.poll() <= timing.lease(), "{name}");
-        // Solved for the drift at which the exclusion would just hold.
+        // The largest clock drift `rho`, in percent, at which `V + g <= L (1 - rho) / (1 + rho)` still holds.
         let drift = 100.0 * (l - (v + g)) / (l + (v + g));
         assert!((drift - tolerated).abs() < 0.05, "{name}: {drift:.2} %");
         assert_eq!(timing.to_builder().build(), Ok(timing), "{name}");
@@ -74,7 +75,7 @@ fn timing_defaults_derive_from_lease() {
     }
 }
 
-/// The values at the limits. The table above has a rejected value next to each of them.
+/// Each limit is itself a valid value. `invalid_timing_error_shows_both_values` tests values beyond the limits.
 #[test]
 fn timing_boundary_values_are_accepted() {
     let timing = Timing::default().to_builder();
@@ -108,7 +109,9 @@ fn with_lease_scales_validity_and_keeps_other_settings() {
     assert_eq!(timing.with_lease(ms(10_000)), Ok(timing));
     assert!(matches!(timing.with_lease(ms(9_000)), Err(TimingError::ValidityTooShort { .. })), "6.3 s are not 6.5");
     assert!(matches!(timing.with_lease(Duration::MAX), Err(TimingError::Lease { .. })));
-    // To the nanosecond, also where a floating-point number of seconds has no more of them, and at the least validity.
+
+    // The validity must be scaled exactly. This one is the shortest that its heartbeat allows, and a floating-point
+    // number of seconds could not hold it to the nanosecond, so any rounding would show.
     let (heartbeat, operation) =
         (Duration::from_nanos(17_000_000_000_000_001), Duration::from_nanos(3_600_000_000_001));
     let year = Timing::builder().lease(ms(31_622_400_000)).heartbeat(heartbeat).operation_timeout(operation);
@@ -116,7 +119,7 @@ fn with_lease_scales_validity_and_keeps_other_settings() {
     assert_eq!(year.with_lease(year.lease()), Ok(year));
 }
 
-/// A store that responds after this time ends no lease.
+/// `max_latency` is the highest sustained response time at which a leader keeps its lease: `min(V - H, (V + H) / 2)`.
 #[test]
 fn tolerated_latency_follows_from_validity_and_heartbeat() {
     let late_heartbeats = Timing::default().to_builder().heartbeat(ms(4_000)).build().expect("valid");

@@ -1,4 +1,11 @@
-//! Every transition of the state machines, as tables: a state that a script reaches, one input, and what must follow.
+//! Tests of the transitions of the protocol's state machines.
+//!
+//! Most tests are tables. Each row has a script that reaches a state, one further input, and the expected result. The
+//! modules `oracle`, `observations` and `candidate_sequences` instead enumerate sequences of inputs, and compare the
+//! state machine with an *oracle*: a second, naive implementation of its rules.
+//!
+//! Times are in milliseconds. Comments name rules (R1 …) and invariants (I1 …) by their numbers in
+//! `docs/internals/rules.md`.
 
 mod before_campaigns;
 mod campaign;
@@ -25,9 +32,13 @@ use std::time::Duration;
 use crate::client::claimable;
 use crate::protocol::*;
 
+/// The lease.
 const L: u64 = 10_000;
+/// The validity: how long a holder trusts an acknowledged write, counted from its send.
 const V: u64 = 8_000;
+/// The heartbeat period.
 const H: u64 = 2_500;
+/// The operation timeout, after which a write without a response is a miss.
 const A: u64 = 2_000;
 
 fn ms(millis: u64) -> Duration {
@@ -53,6 +64,7 @@ fn version(name: &str) -> Version {
     Version::new(name)
 }
 
+/// A held record with the version `name`, which this crate wrote with fencing token 4.
 fn observed(name: &str) -> ObservedRecord {
     ObservedRecord {
         version: version(name),
@@ -65,10 +77,12 @@ fn observed(name: &str) -> ObservedRecord {
     }
 }
 
+/// The result of a read that finds the version `name` held.
 fn record(name: &str) -> ReadResult {
     ReadResult::Record(observed(name))
 }
 
+/// The result of a read that finds the version `name` released.
 fn released(name: &str) -> ReadResult {
     ReadResult::Record(ObservedRecord { released: true, ..observed(name) })
 }

@@ -1,16 +1,18 @@
-//! What a campaign does with each input, above all with those that the simulator does not have.
+//! The steps of a [`Campaign`] after each input, especially after the inputs that the simulator never produces.
 
 use super::*;
 use crate::client::{Failed, LOCK, Memory, policy, version_at};
 use crate::timing::Timing;
 
+/// A short name for the steps that a campaign asks its driver to do.
 type Do = CampaignStep<Failed>;
 
 const DENIED: Failed = Failed { class: ClaimFailure::NeedsOperator, is_rejection: true };
 const THROTTLED: Failed = Failed { class: ClaimFailure::Throttled, is_rejection: true };
+/// The poll interval.
 const POLL: u64 = 1_000;
 
-/// One client, at a time that the test moves.
+/// One lock client, with a clock that the test sets.
 #[derive(Default)]
 struct Process {
     memory: Memory,
@@ -18,16 +20,19 @@ struct Process {
     is_closing: bool,
 }
 
+/// The policy of a campaign for a lock.
 fn lock(wait: WaitPolicy, goal: LockGoal) -> CampaignPolicy {
     CampaignPolicy { wait, refresh: Some(ms(POLL)), ..policy(Timing::default(), timing(), Goal::Lock(goal)) }
 }
 
+/// The policy of a candidate in an election.
 fn election() -> CampaignPolicy {
     let claim_backoff = ClaimBackoff::default();
     let goal = Goal::Election { names: None, claim_backoff, polled_every: None, may_lead: true };
     CampaignPolicy { goal, ..lock(WaitPolicy::Unlimited, LOCK) }
 }
 
+/// The policy of a caller that waits for a lock until `end`.
 fn until(end: u64) -> CampaignPolicy {
     lock(WaitPolicy::Until(at(end)), LOCK)
 }
@@ -45,21 +50,21 @@ impl Process {
         campaign.step(&mut self.client(), Conditions::CLEAR)
     }
 
-    /// The campaign must ask for a read, which shows this.
-    fn reads(&mut self, campaign: &mut Campaign<Failed>, seen: ReadResult) {
+    /// Asserts that the campaign's next step is a read, and gives that read the result `seen`.
+    fn expect_read(&mut self, campaign: &mut Campaign<Failed>, seen: ReadResult) {
         let Do::Read { consistency, .. } = self.step(campaign) else { panic!("no read: {campaign:?}") };
         self.memory.read_succeeded(campaign, seen, (SentAt(at(self.now)), consistency), at(self.now), 1.0);
     }
 
-    /// A campaign that has read this.
+    /// Begins a campaign, and gives its first read the result `seen`.
     fn after_read(&mut self, policy: CampaignPolicy, seen: ReadResult) -> Campaign<Failed> {
         let mut campaign = self.begin(policy);
-        self.reads(&mut campaign, seen);
+        self.expect_read(&mut campaign, seen);
         campaign
     }
 
-    /// The campaign must claim. Its write `c` is sent.
-    fn claims(&mut self, campaign: &mut Campaign<Failed>) -> Holder {
+    /// Asserts that the campaign's next step is a claim, and sends that claim with the version `c`.
+    fn expect_claim(&mut self, campaign: &mut Campaign<Failed>) -> Holder {
         let Do::Claim { mut holder, .. } = self.step(campaign) else { panic!("no claim: {campaign:?}") };
         holder.begin(SentAt(at(self.now)), version("c"));
         *holder
@@ -69,6 +74,7 @@ impl Process {
         campaign.step_claim(holder, ObserveOutcome::Changed, &mut self.client())
     }
 
+    /// Reports to the holder and to the campaign that the claim with the version `c` has failed with `error`.
     fn claim_fails(&mut self, campaign: &mut Campaign<Failed>, holder: &mut Holder, error: Failed) {
         if error.is_rejection {
             holder.on_rejection(&version("c"), at(self.now), 1.0);
@@ -78,6 +84,7 @@ impl Process {
         campaign.claim_failed(error, holder, &mut self.client());
     }
 
+    /// Takes the tickets of the callers that have been woken since the last call.
     fn woken(&mut self) -> Vec<Option<Ticket>> {
         self.memory.all_keys.tickets.woken().map(Some).collect()
     }
@@ -92,7 +99,7 @@ fn try_reads_once_for_one_operation_and_does_not_wait() {
     let mut process = Process::default();
     let mut campaign = process.begin(lock(WaitPolicy::Try, LOCK));
     assert_eq!(process.step(&mut campaign), Do::Read { consistency: Consistency::Strong, within: Some(ms(A)) });
-    process.reads(&mut campaign, record("a"));
+    process.expect_read(&mut campaign, record("a"));
     assert_eq!(process.step(&mut campaign), Do::Held);
 }
 
@@ -120,13 +127,13 @@ fn try_claims_again_only_if_its_claim_was_throttled_and_left_nothing_behind() {
     for (error, claims_again) in [(THROTTLED, true), (uncertain, false), (DENIED, false), (Failed::NO_ANSWER, false)] {
         let mut process = Process::default();
         let mut campaign = process.after_read(lock(WaitPolicy::Try, LOCK), released("a"));
-        let mut holder = process.claims(&mut campaign);
+        let mut holder = process.expect_claim(&mut campaign);
         process.claim_fails(&mut campaign, &mut holder, error);
         let [_, step] = [(); 2].map(|()| process.step_claim(&mut campaign, &mut holder));
         if claims_again {
             assert_eq!((step, process.step(&mut campaign)), (ClaimStep::TryAgain, Do::Wait(Some(at(50)))));
             process.now = 50;
-            process.claims(&mut campaign);
+            process.expect_claim(&mut campaign);
         } else {
             assert_eq!(step, ClaimStep::Fail(Failure::Request(error)));
         }
@@ -142,12 +149,12 @@ fn wait_that_is_over_names_its_true_cause() {
         process.now = 500;
         process.step(&mut campaign)
     };
-    assert_eq!(cause(|process, campaign| process.reads(campaign, record("a"))), Do::Fail(Failure::NotFree));
+    assert_eq!(cause(|process, campaign| process.expect_read(campaign, record("a"))), Do::Fail(Failure::NotFree));
     assert_eq!(cause(|process, campaign| _ = process.step(campaign)), Do::Fail(Failure::TooSlow), "no response");
     let failed = cause(|process, campaign| campaign.read_failed(THROTTLED, &mut process.client()));
     assert_eq!(failed, Do::Fail(Failure::Request(THROTTLED)));
     let unprepared = cause(|process, campaign| {
-        process.reads(campaign, released("a"));
+        process.expect_read(campaign, released("a"));
         assert_eq!(process.step(campaign), Do::ReadFence);
     });
     assert_eq!(unprepared, Do::Fail(Failure::TooSlow));
@@ -182,7 +189,7 @@ fn silent_holder_extends_a_try_until_the_takeover() {
         process.after_read(lock(WaitPolicy::Try, LockGoal { takeover: Takeover::IfDead, ..LOCK }), record("a"));
     assert_eq!((process.step(&mut campaign), campaign.deadline()), (Do::Wait(Some(at(POLL))), Some(at(L + V))));
     process.now = L - 1;
-    process.reads(&mut campaign, record("a"));
+    process.expect_read(&mut campaign, record("a"));
     assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(L))));
     process.now = L;
     assert!(matches!(process.step(&mut campaign), Do::Claim { expected, .. } if expected == Some(version("a"))));
@@ -196,14 +203,14 @@ fn sign_of_life_restores_the_own_end_of_a_wait() {
         let mut campaign = process.after_read(lock(WaitPolicy::Try, watching), record("a"));
         process.step(&mut campaign);
         process.now = POLL;
-        process.reads(&mut campaign, life);
+        process.expect_read(&mut campaign, life);
         assert_eq!(process.step(&mut campaign), Do::Held, "a try does not repeat the work that it found in progress");
     }
     let mut process = Process::default();
     let mut campaign = process.after_read(lock(WaitPolicy::Until(at(3_000)), watching), record("a"));
     process.step(&mut campaign);
     process.now = POLL;
-    process.reads(&mut campaign, record("b"));
+    process.expect_read(&mut campaign, record("b"));
     assert_eq!((process.step(&mut campaign), campaign.deadline()), (Do::Wait(Some(at(2 * POLL))), Some(at(3_000))));
 }
 
@@ -213,7 +220,7 @@ fn queue_wakes_one_caller_after_the_other() {
     let [mut first, mut second, mut third] = [(); 3].map(|()| process.begin(until(60_000)));
     assert_eq!(process.woken(), [first.ticket(); 2], "the first one looks for those that have a limit");
     assert_eq!((process.step(&mut third), process.step(&mut second)), (Do::Wait(None), Do::Wait(None)));
-    process.reads(&mut first, record("a"));
+    process.expect_read(&mut first, record("a"));
     assert_eq!(process.woken(), [], "a read wakes nobody who only waits for a turn");
     second.leave(&mut process.client());
     assert_eq!(process.woken(), []);
@@ -244,7 +251,7 @@ fn caller_behind_learns_from_the_first_why_its_time_was_not_enough() {
         process.now = 500;
         process.step(&mut behind)
     };
-    assert_eq!(cause(|process, first| process.reads(first, record("a"))), Do::Fail(Failure::NotFree));
+    assert_eq!(cause(|process, first| process.expect_read(first, record("a"))), Do::Fail(Failure::NotFree));
     assert_eq!(cause(|_, _| {}), Do::Fail(Failure::TooSlow));
     let throttled = cause(|process, first| first.read_failed(THROTTLED, &mut process.client()));
     assert_eq!(throttled, Do::Fail(Failure::Request(THROTTLED)));
@@ -259,11 +266,11 @@ fn caller_behind_watches_a_silent_holder_through_the_reads_of_the_first() {
     let mut behind = process.begin(lock(WaitPolicy::Until(at(500)), LockGoal { takeover: Takeover::IfDead, ..LOCK }));
     assert_eq!(process.woken(), [first.ticket()]);
     assert_eq!((process.step(&mut behind), behind.deadline()), (Do::Wait(None), Some(at(500))));
-    process.reads(&mut first, record("a"));
+    process.expect_read(&mut first, record("a"));
     assert_eq!(process.woken(), [behind.ticket()]);
     assert_eq!((process.step(&mut behind), behind.deadline()), (Do::Wait(None), Some(at(L + V))));
     process.now = POLL;
-    process.reads(&mut first, record("b"));
+    process.expect_read(&mut first, record("b"));
     assert_eq!((process.woken(), process.step(&mut behind)), (vec![behind.ticket()], Do::Held));
 }
 
@@ -283,7 +290,7 @@ fn absence_is_confirmed_before_a_caller_that_creates_nothing_fails() {
     process.after_read(lock(WaitPolicy::Try, LOCK), ReadResult::Absent);
     let mut campaign = process.begin(lock(WaitPolicy::Unlimited, LockGoal { creation: Creation::Refused, ..LOCK }));
     assert!(is_read(&process.step(&mut campaign), Consistency::Strong));
-    process.reads(&mut campaign, ReadResult::Absent);
+    process.expect_read(&mut campaign, ReadResult::Absent);
     assert_eq!(process.step(&mut campaign), Do::Fail(Failure::NoRecord));
 }
 
@@ -345,7 +352,7 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
     assert_eq!(process.step(&mut campaign), Do::Probe(at(POLL)));
     assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
     process.now = 10 * POLL - 1;
-    process.reads(&mut campaign, record("b"));
+    process.expect_read(&mut campaign, record("b"));
     assert!(matches!(process.step(&mut campaign), Do::Wait(_)));
     process.now += 1;
     assert!(matches!(process.step(&mut campaign), Do::Probe(_)));
@@ -389,7 +396,7 @@ fn lease_is_handed_out_only_with_a_seal_and_while_it_is_valid() {
             .after_read(CampaignPolicy { fencing: FencingTokenSource::FenceRecord, ..election() }, released("a"));
         process.step(&mut campaign);
         campaign.fence_read_succeeded(Some(4));
-        let mut holder = process.claims(&mut campaign);
+        let mut holder = process.expect_claim(&mut campaign);
         holder.on_response(&version("c"), &Response::Applied, at(0), 0.0);
         assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Seal { seen: Some(4) });
         assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Drive);
@@ -405,7 +412,7 @@ fn claim_is_released_unless_the_store_has_rejected_it() {
     for (error, phase) in [(DENIED, Phase::Ended(ReleaseOutcome::Expired)), (unanswered, Phase::Releasing)] {
         let mut process = Process::default();
         let mut campaign = process.after_read(election(), released("a"));
-        let mut holder = process.claims(&mut campaign);
+        let mut holder = process.expect_claim(&mut campaign);
         process.claim_fails(&mut campaign, &mut holder, error);
         assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::TakeBack(TakeBackReason::Failed));
         assert_eq!(holder.phase(), phase);
@@ -416,7 +423,7 @@ fn claim_is_released_unless_the_store_has_rejected_it() {
 fn caller_is_answered_in_time_while_its_claim_is_still_taken_back() {
     let mut process = Process::default();
     let mut campaign = process.after_read(until(500), released("a"));
-    let mut holder = process.claims(&mut campaign);
+    let mut holder = process.expect_claim(&mut campaign);
     assert_eq!(process.step_claim(&mut campaign, &mut holder), ClaimStep::Drive);
     process.now = 500;
     let steps = [(); 3].map(|()| process.step_claim(&mut campaign, &mut holder));
@@ -433,7 +440,7 @@ fn caller_is_answered_in_time_while_its_claim_is_still_taken_back() {
 fn claim_of_a_caller_that_has_gone_is_never_handed_out() {
     let mut process = Process::default();
     let mut campaign = process.after_read(election(), released("a"));
-    let mut holder = process.claims(&mut campaign);
+    let mut holder = process.expect_claim(&mut campaign);
     campaign.withdraw();
     holder.on_response(&version("c"), &Response::Applied, at(0), 0.0);
     let steps = [(); 2].map(|()| process.step_claim(&mut campaign, &mut holder));
@@ -443,28 +450,36 @@ fn claim_of_a_caller_that_has_gone_is_never_handed_out() {
     );
 }
 
-/// Each second a new process tries for the lock of a dead holder. Returns in how many seconds the holder has looked alive.
-/// `error`: by how much its wall clock was ahead, in milliseconds.
-fn refusals_of_a_dead_holder(error: i64) -> usize {
+/// A holder has died, and a new process tries for its lock once per second for 100 s. Returns how many of those tries
+/// report the lock as held. The holder's wall clock was `clock_error` ms ahead.
+fn refusals_of_a_dead_holder(clock_error: i64) -> usize {
     const DIED_AT: u64 = 1_800_000_000_000;
-    let version = version_at(ms(DIED_AT.saturating_add_signed(error)), 1);
-    let is_refused = |second: &u64| {
+    let last_version = version_at(ms(DIED_AT.saturating_add_signed(clock_error)), 1);
+
+    let mut refusals = 0;
+    for second in 0..100 {
         let mut process = Process::default();
         let policy = lock(WaitPolicy::Try, LockGoal { takeover: Takeover::IfStale, ..LOCK });
-        let mut campaign = process.after_read(policy, record(version.as_str()));
+        let mut campaign = process.after_read(policy, record(last_version.as_str()));
+
         let conditions = Conditions { wall: ms(DIED_AT + second * 1_000), ..Conditions::CLEAR };
-        if campaign.step(&mut process.client(), conditions) == Do::Held {
-            return true;
+        let step = campaign.step(&mut process.client(), conditions);
+        if step == Do::Held {
+            refusals += 1;
+            continue;
         }
-        // R2: whatever the version says, the claim comes after a whole lease.
+
+        // R2: the try watches the record for a whole lease before it claims, whatever time the version contains.
         process.now = L - 1;
-        process.reads(&mut campaign, record(version.as_str()));
-        assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(L))));
+        process.expect_read(&mut campaign, record(last_version.as_str()));
+        let step_before_lease_end = process.step(&mut campaign);
+        assert_eq!(step_before_lease_end, Do::Wait(Some(at(L))));
+
         process.now = L;
-        assert!(matches!(process.step(&mut campaign), Do::Claim { .. }));
-        false
-    };
-    (0..100).filter(is_refused).count()
+        let step_at_lease_end = process.step(&mut campaign);
+        assert!(matches!(step_at_lease_end, Do::Claim { .. }));
+    }
+    refusals
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The candidate: when it reads, waits and claims.
+//! When a [`Candidate`] reads, waits and claims.
 
 use super::follower::observation;
 use super::*;
@@ -13,7 +13,8 @@ fn claim_backoff_lets_other_candidates_go_first() {
     let held = || observation(&[(100, record("x"))]);
     let free = observation(&[(100, released("x"))]);
     let read = Next::Read(Consistency::Eventual);
-    // The delay counts from when this campaign first saw the record free. Meanwhile it is read.
+
+    // `delay` counts from when this campaign first saw the record free. The candidate keeps reading meanwhile.
     let mut delayed = candidate(ClaimBackoff { delay: ms(2_500), ..ClaimBackoff::default() });
     assert_eq!(delayed.next(&free, at(200)), read);
     delayed.read_succeeded(&free, SentAt(at(210)), at(210));
@@ -22,16 +23,19 @@ fn claim_backoff_lets_other_candidates_go_first() {
     delayed.read_succeeded(&free, SentAt(at(2_300)), at(2_300));
     assert_eq!(delayed.next(&free, at(2_300)), Next::Wait(at(200 + 2_500)), "the delay has its own timer");
     assert_eq!(delayed.next(&free, at(200 + 2_500)), claim);
-    // Another candidate has led. The delay restarts when the record is free again.
+
+    // Another candidate has claimed the record. The delay starts again when the record is free again.
     assert!(!matches!(delayed.next(&held(), at(3_000)), Next::Claim(_)));
     assert_ne!(delayed.next(&held(), at(100 + L)), claim, "the expired record is free only from here on");
     assert_eq!(delayed.next(&held(), at(100 + L + 2_500)), claim);
-    // `not_before` is a moment, whatever is read meanwhile. Yielding ends with the first token of
-    // another holder.
+
+    // `not_before` is a fixed moment, which reads do not change.
     let mut later = candidate(ClaimBackoff { not_before: at(5_000), ..ClaimBackoff::default() });
     later.read_succeeded(&free, SentAt(at(4_500)), at(4_500));
     assert_eq!(later.next(&free, at(4_600)), Next::Wait(at(5_000)));
     assert_eq!(later.next(&free, at(5_000)), claim);
+
+    // `yield_until` applies only until a higher fencing token shows that another candidate has led.
     let yielding = || candidate(ClaimBackoff { yield_until: at(L), last_fencing_token: 4, ..ClaimBackoff::default() });
     let mut alone = yielding();
     assert_eq!(alone.next(&free, at(200)), read);
@@ -44,6 +48,7 @@ fn claim_backoff_lets_other_candidates_go_first() {
     let other = ReadResult::Record(ObservedRecord { fencing_token: Some(5), ..observed("y") });
     yielding.next(&observation(&[(450, other)]), at(500));
     assert_eq!(yielding.next(&free, at(600)), claim, "another candidate has led");
+
     // A paused candidate reads, and claims nothing.
     let mut paused = candidate(ClaimBackoff::default());
     paused.set_paused(true);
@@ -52,7 +57,8 @@ fn claim_backoff_lets_other_candidates_go_first() {
     assert_eq!(paused.next(&free, at(300)), Next::Wait(at(200 + poll)));
     paused.set_paused(false);
     assert_eq!(paused.next(&free, at(300)), claim);
-    // Where records are deleted, the first claim waits too.
+
+    // The backoff also delays a candidate that would create the record without reading it first.
     let creating = || Candidate::new(ms(poll), Absence::Free, true);
     let mut delayed = creating().with_claim_backoff(ClaimBackoff { delay: ms(10), ..ClaimBackoff::default() });
     assert_eq!(delayed.next(&Observation::default(), at(0)), read);
@@ -64,12 +70,14 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     let candidate = || Candidate::new(ms(poll), Absence::WaitsOutLease, false);
     let held = || observation(&[(100, record("x"))]);
     let claim = |name: &str| Next::Claim(claimable(Some(version(name)), 5));
-    // The first request.
+
+    // The first request is a read, unless the candidate expects that there is no record.
     let unknown = Observation::default();
     assert_eq!(candidate().next(&unknown, at(0)), Next::Read(Consistency::Eventual));
     let mut creating = Candidate::new(ms(poll), Absence::Free, true);
     assert_eq!(creating.next(&unknown, at(0)), Next::Claim(claimable(None, 1)), "it claims before it reads");
-    // It polls, and takes over at the end of the lease.
+
+    // The candidate polls a held record, and claims it when the lease is over.
     let mut polled = candidate();
     polled.read_succeeded(&held(), SentAt(at(100)), at(100));
     assert_eq!(polled.next(&held(), at(200)), Next::Wait(at(100 + poll)));
@@ -77,7 +85,9 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     polled.read_succeeded(&held(), SentAt(at(L - 200)), at(L - 200));
     assert_eq!(polled.next(&held(), at(L - 100)), Next::Wait(at(100 + L)), "the end of the lease has its own timer");
     assert_eq!(polled.next(&held(), at(100 + L)), claim("x"));
-    // Refused by a new version: claims again at once. By a known one: after a poll.
+
+    // If a refusal shows a new version that is free, the candidate claims again at once. If it shows nothing new, the
+    // candidate waits for a poll interval and reads first.
     let free = observation(&[(100, released("x"))]);
     let mut refused = candidate();
     refused.refused(ObserveOutcome::Changed, at(500));
@@ -87,7 +97,9 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     assert_eq!(refused.next(&free, at(500 + poll)), Next::Read(Consistency::Eventual), "it is read first");
     refused.read_succeeded(&free, SentAt(at(510 + poll)), at(510 + poll));
     assert_eq!(refused.next(&free, at(510 + poll)), claim("x"));
-    // Failures back off: P/8, doubled, up to P. Ten times that where only an operator can help.
+
+    // After a failure, the pause is a quarter of the poll interval, and doubles up to a whole poll interval. If only an
+    // operator can help, it doubles up to ten poll intervals.
     let mut failed = candidate();
     for expected in [250, 500, 1_000, 1_000] {
         failed.failed(true, at(0), 1.0);
@@ -101,7 +113,8 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     assert_eq!(failed.next(&unknown, at(0)), Next::Wait(at(10 * poll)));
     failed.read_succeeded(&free, SentAt(at(0)), at(0));
     assert_eq!(failed.next(&free, at(0)), claim("x"), "a read that succeeds resets it");
-    // A record that is never taken over is read rarely.
+
+    // A malformed record is never taken over, so the candidate reads it ten times less often.
     let blocked = observation(&[(100, ReadResult::Malformed)]);
     let mut slow = candidate();
     slow.read_succeeded(&blocked, SentAt(at(100)), at(100));
@@ -109,10 +122,12 @@ fn candidate_reads_waits_and_claims_on_schedule() {
     assert_eq!(slow.next(&blocked, at(100 + 10 * poll)), Next::Read(Consistency::Eventual));
 }
 
-/// After a voluntary end all other candidates have read the record before this one claims again.
+/// After a voluntary end, the former leader claims again only when all other candidates have had time to read the
+/// record. If its work has failed, it also backs off.
 #[test]
 fn claim_backoff_follows_from_last_term() {
-    // Followers of heartbeats read after each of them.
+    // Other candidates read after each heartbeat, so the former leader yields for one to two heartbeat periods. After
+    // repeated failures of its work they read more often, so it yields for less time.
     for (reason, failures, jitter, yields, pause) in [
         (EndReason::Resigned, 0, 0.0, H, 0),
         (EndReason::Resigned, 0, 1.0, 2 * H, 0),
@@ -124,7 +139,7 @@ fn claim_backoff_follows_from_last_term() {
         (EndReason::WorkFailed, 6, 1.0, 1_000, 64_000),
         (EndReason::WorkFailed, 7, 1.0, 1_000, 64_000),
         (EndReason::WorkFailed, 100, 1.0, 1_000, 64_000),
-        // After a forced end only a failure makes it wait.
+        // After a forced end, the former leader waits only if its work has failed or a handoff was requested.
         (EndReason::Deadline, 0, 1.0, 0, 0),
         (EndReason::Deadline, 1, 0.0, 0, 1_000),
         (EndReason::TakenOver, 3, 0.5, 0, 6_000),
@@ -139,9 +154,13 @@ fn claim_backoff_follows_from_last_term() {
     }
 }
 
-/// After so many failures of work that has run for so many milliseconds each time.
+/// The history of work that has failed this many `times`, each time after running for `ran` ms.
 fn failed(times: u32, ran: u64) -> WorkFailures {
-    (0..times).fold(WorkFailures::default(), |failures, _| failures.after_failure(ms(ran), ms(1_000)))
+    let mut failures = WorkFailures::default();
+    for _ in 0..times {
+        failures = failures.after_failure(ms(ran), ms(1_000));
+    }
+    failures
 }
 
 #[test]

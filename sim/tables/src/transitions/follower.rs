@@ -1,32 +1,40 @@
-//! The follower: what it knows after each answer.
+//! What a follower's [`Observation`] concludes from the responses to its reads.
 
 use super::*;
 
-/// What was read, and when, in milliseconds.
+/// The results of reads, each with the time at which its response arrived.
 type History = Vec<(u64, ReadResult)>;
 
-pub(super) fn observation(seen: &[(u64, ReadResult)]) -> Observation {
+/// The observation after strongly consistent reads with these results.
+pub(super) fn observation(history: &[(u64, ReadResult)]) -> Observation {
     let mut known = Observation::default();
-    for (time, seen) in seen {
+    for (time, seen) in history {
         observe(&mut known, *time, seen.clone(), Consistency::Strong);
     }
     known
 }
 
-/// Sent 10 ms before it was answered.
-pub(super) fn observe(known: &mut Observation, time: u64, seen: ReadResult, by: Consistency) -> ObserveOutcome {
-    known.observe(seen, SentAt(at(time - 10)), ReceivedAt(at(time)), by)
+/// Gives `known` the result of a read whose response arrives at `time`, 10 ms after its send.
+pub(super) fn observe(
+    known: &mut Observation,
+    time: u64,
+    seen: ReadResult,
+    consistency: Consistency,
+) -> ObserveOutcome {
+    known.observe(seen, SentAt(at(time - 10)), ReceivedAt(at(time)), consistency)
 }
 
 fn verdict(known: &Observation, time: u64) -> Verdict {
     known.verdict(at(time), Absence::WaitsOutLease)
 }
 
-fn of(writer: Writer) -> ReadResult {
+/// A held record with the version `x`, from this kind of `writer`.
+fn written_by(writer: Writer) -> ReadResult {
     ReadResult::Record(ObservedRecord { writer, ..observed("x") })
 }
 
 #[test]
+#[allow(clippy::too_many_lines, reason = "one table")]
 fn observed_history_determines_when_lock_is_free() {
     let free = |name| Verdict::Free { expected: Some(version(name)) };
     let held = |time| Verdict::HeldUntil(at(time));
@@ -46,14 +54,24 @@ fn observed_history_determines_when_lock_is_free() {
         ("released", vec![(100, released("x"))], 100, free("x")),
         ("released later, version unchanged", vec![(100, record("x")), (200, released("x"))], 200, free("x")),
         ("acquired again, version unchanged", vec![(100, released("x")), (200, record("x"))], 200, held(100 + L)),
-        ("third-party client: a quarter more", vec![(100, of(Writer::ThirdParty))], 100 + L, held(100 + L + L / 4)),
+        (
+            "third-party client: a quarter more",
+            vec![(100, written_by(Writer::ThirdParty))],
+            100 + L,
+            held(100 + L + L / 4),
+        ),
         (
             "third-party client: a quarter more is enough",
-            vec![(100, of(Writer::ThirdParty))],
+            vec![(100, written_by(Writer::ThirdParty))],
             100 + L + L / 4,
             free("x"),
         ),
-        ("newer format, however old", vec![(100, of(Writer::Newer))], 100 * L, Verdict::Blocked(Obstacle::NewerFormat)),
+        (
+            "newer format, however old",
+            vec![(100, written_by(Writer::Newer))],
+            100 * L,
+            Verdict::Blocked(Obstacle::NewerFormat),
+        ),
         ("malformed, however old", vec![(100, ReadResult::Malformed)], 100 * L, Verdict::Blocked(Obstacle::Malformed)),
         ("repaired", vec![(100, ReadResult::Malformed), (200, released("x"))], 200, free("x")),
         (
@@ -70,7 +88,7 @@ fn observed_history_determines_when_lock_is_free() {
         ),
         (
             "deleted while a third-party client held it: that is a release",
-            vec![(100, of(Writer::ThirdParty)), (200, ReadResult::Absent)],
+            vec![(100, written_by(Writer::ThirdParty)), (200, ReadResult::Absent)],
             200,
             Verdict::Free { expected: None },
         ),
@@ -123,7 +141,7 @@ fn stale_reads_do_not_change_observation() {
     assert_eq!(early, ObserveOutcome::Stale, "a strong answer is as old as its request");
 }
 
-/// R6: the next token is above all that were observed.
+/// R6: the next fencing token is above all fencing tokens that were observed.
 #[test]
 fn next_token_exceeds_all_observed_tokens() {
     assert_eq!(Observation::default().next_fencing_token(), 1);
@@ -136,7 +154,7 @@ fn next_token_exceeds_all_observed_tokens() {
     );
     assert_eq!(observation(&[(100, record("x")), (200, ReadResult::Absent)]).next_fencing_token(), 5, "remembered");
     assert_eq!(
-        observation(&[(100, of(Writer::ThirdParty))]).next_fencing_token(),
+        observation(&[(100, written_by(Writer::ThirdParty))]).next_fencing_token(),
         5,
         "a third-party client does not lower the next one"
     );
@@ -153,7 +171,8 @@ fn next_token_exceeds_all_observed_tokens() {
     assert_eq!(observation(&[(100, highest)]).next_fencing_token(), u64::MAX, "no overflow");
 }
 
-/// R6: a token is trusted only if this crate wrote the record last, with a token, or if there is no record.
+/// R6: a claim's fencing token is trusted only if the claim creates the record, or if this crate wrote the record last,
+/// with a fencing token.
 #[test]
 fn token_is_trusted_only_after_own_record() {
     let without = ReadResult::Record(ObservedRecord { fencing_token: None, ..observed("x") });
@@ -162,8 +181,8 @@ fn token_is_trusted_only_after_own_record() {
         ("ours", record("x"), true),
         ("ours, released", released("x"), true),
         ("ours, without a token", without, false),
-        ("another client's", of(Writer::ThirdParty), false),
-        ("a newer format", of(Writer::Newer), false),
+        ("another client's", written_by(Writer::ThirdParty), false),
+        ("a newer format", written_by(Writer::Newer), false),
         ("another version", record("y"), false),
         ("gone", ReadResult::Absent, false),
         ("damaged", ReadResult::Malformed, false),
@@ -186,7 +205,7 @@ fn only_a_free_record_yields_the_proof_for_a_claim() {
     assert_eq!(proof(&[(100, record("x"))], 100 + L), Some((Some(version("x")), 5)));
     assert_eq!(proof(&[(100, record("x")), (200, ReadResult::Absent)], 200), None, "the deleted lease may last");
     assert_eq!(proof(&[(100, ReadResult::Malformed)], 100 * L), None);
-    assert_eq!(proof(&[(100, of(Writer::Newer))], 100 * L), None);
+    assert_eq!(proof(&[(100, written_by(Writer::Newer))], 100 * L), None);
     assert_eq!([3, 4, 5].map(|seen| claimable(None, 5).above(seen).fencing_token()), [5, 5, 6]);
 }
 

@@ -1,16 +1,19 @@
-//! Sealing a token: every answer in every state, and what proves that a read may be used.
+//! The steps of [`Sealing`] a fencing token after each response, and which renewals prove that a seal may rely on a
+//! read of the fence record.
 
 use super::*;
 use crate::protocol::{MAX_FENCING_TOKEN, SealOutcome, SealStep, Sealing};
 
 const VALIDITY: Duration = Duration::from_secs(8);
 
-fn sealing(token: u64, seen: Option<u64>) -> Sealing {
-    Sealing::new(token, seen, at(0), VALIDITY)
+/// Begins at time 0 to seal `fencing_token`, after a read of the fence record has shown `seen`.
+fn sealing(fencing_token: u64, seen: Option<u64>) -> Sealing {
+    Sealing::new(fencing_token, seen, at(0), VALIDITY)
 }
 
-fn seal(token: u64, seen: Option<u64>) -> SealStep {
-    SealStep::Seal { fencing_token: token, seen }
+/// The step that replaces `seen` by `fencing_token` in the fence record.
+fn seal(fencing_token: u64, seen: Option<u64>) -> SealStep {
+    SealStep::Seal { fencing_token, seen }
 }
 
 #[test]
@@ -48,13 +51,14 @@ fn sealed_token_exceeds_seen_token_within_limit() {
     assert_eq!(sealing(1, Some(u64::MAX)).step(at(0)), SealStep::Exhausted);
 }
 
-/// A refused seal may show the token of a newer leader. Only a write that was sent after it can prove the opposite.
+/// The refusal of a seal may show the fencing token of a newer leader, whom another seal would depose. Only a renewal
+/// that is sent after the refusal, and is applied, proves that there is no such leader.
 #[test]
 fn refused_seal_waits_for_renewal_sent_afterwards() {
     let version = |text: &str| Version::new(text);
     for (found, next) in [(Some(7), 8), (Some(1), 3), (None, 3)] {
         let mut open = sealing(3, Some(2));
-        // In flight when the answer arrives.
+        // This renewal is already in flight when the refusal arrives.
         open.on_write_sent(&version("before"));
         open.on_response(SealOutcome::Found(found));
         assert!(open.step(at(10)) == SealStep::Renew && open.wants_renewal(), "{found:?}");
@@ -67,7 +71,8 @@ fn refused_seal_waits_for_renewal_sent_afterwards() {
         assert_eq!(open.step(at(40)), SealStep::Renew);
         open.on_version_seen(&version("after"));
         assert_eq!(open.step(at(50)), seal(next, found));
-        // Refused again: a new proof is needed.
+
+        // The second seal is refused too, so the renewals that were sent before this refusal prove nothing.
         open.on_response(SealOutcome::Found(Some(20)));
         open.on_version_seen(&version("again"));
         assert_eq!(open.step(at(60)), SealStep::Renew);
@@ -75,7 +80,7 @@ fn refused_seal_waits_for_renewal_sent_afterwards() {
     }
 }
 
-/// A read is proven only by a write that was sent after it.
+/// A renewal that was sent between two refusals is no proof for the seal that follows the second refusal.
 #[test]
 fn each_refused_seal_needs_its_own_renewal() {
     let mut open = sealing(3, Some(2));
@@ -103,7 +108,7 @@ fn recent_unanswered_renewals_are_remembered_for_sealing() {
     assert_eq!(open.step(at(10)), seal(6, Some(5)));
 }
 
-/// Reads that succeed meanwhile do not make a failed claim come earlier.
+/// R13: successful reads do not shorten the backoff after a failed claim, because writes may still fail.
 #[test]
 fn failed_claims_back_off_despite_successful_reads() {
     use crate::protocol::ClaimFailure;
