@@ -1,11 +1,11 @@
-//! Counts the instructions of the core's steps with Valgrind, which does not depend on the load of the machine. `just
-//! counts`.
+//! Counts the instructions of the protocol's steps with Valgrind. Unlike a time, that count does not depend on the load
+//! of the machine. Run this with `just counts`.
 //!
-//! The limits leave room for other compilers. A real regression takes more than that.
+//! The limits leave a margin for other compiler versions, which change the counts by less than a real regression does.
 
-#![allow(missing_docs, reason = "the macros make functions without")]
+#![allow(missing_docs, reason = "the macros generate functions without documentation")]
 
-#[allow(dead_code, reason = "what only others of those that share it ask")]
+#[allow(dead_code, reason = "the allocation tests use the rest")]
 mod common;
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../../src/protocol/mod.rs"]
@@ -14,27 +14,34 @@ mod protocol;
 use common::{Follower, Leader};
 use gungraun::{Callgrind, EventKind, LibraryBenchmarkConfig, library_benchmark, library_benchmark_group, main};
 
-/// Enough steps to make the code around them negligible. `.ci/counts` divides by the same number.
+/// How many heartbeats or reads each benchmark runs, which is enough to make the code around them negligible.
+/// `.ci/counts` divides by the same number.
 const STEPS: u32 = 100;
 
-fn at_most(each: u64) -> LibraryBenchmarkConfig {
-    let mut counted = Callgrind::with_args(["--cache-sim=no"]);
-    counted.hard_limits([(EventKind::Ir, each * u64::from(STEPS))]);
-    LibraryBenchmarkConfig::default().tool(counted).clone()
+/// Fails the benchmark if one heartbeat or read takes more than this many `instructions` on average.
+fn at_most(instructions: u64) -> LibraryBenchmarkConfig {
+    let mut callgrind = Callgrind::with_args(["--cache-sim=no"]);
+    callgrind.hard_limits([(EventKind::Ir, instructions * u64::from(STEPS))]);
+    LibraryBenchmarkConfig::default().tool(callgrind).clone()
 }
 
-// Two writes may be in flight. Each is remembered until it is answered, and found again by its version.
+// The limit includes the bookkeeping for two writes in flight: the holder stores each write until its response arrives,
+// and then looks the write up by its version.
 #[library_benchmark(config = at_most(1_500))]
 #[bench::calm(Leader::new())]
 fn steps_of_a_heartbeat(mut leader: Leader) -> Leader {
-    (0..STEPS).for_each(|_| leader.heartbeat());
+    for _ in 0..STEPS {
+        leader.heartbeat();
+    }
     leader
 }
 
 #[library_benchmark(config = at_most(1_950))]
 #[bench::calm(Follower::new())]
 fn steps_of_a_read(mut follower: Follower) -> Follower {
-    (0..STEPS).for_each(|_| follower.read());
+    for _ in 0..STEPS {
+        follower.read();
+    }
     follower
 }
 

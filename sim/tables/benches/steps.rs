@@ -1,6 +1,6 @@
-//! Times the steps of the core: a heartbeat of the leader, and a read of the follower. `just bench-core`.
+//! Times the protocol's steps for a leader's heartbeat and for a follower's read. Run this with `just bench-core`.
 
-#[allow(dead_code, reason = "what only others of those that share it ask")]
+#[allow(dead_code, reason = "the allocation tests use the rest")]
 mod common;
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../../src/protocol/mod.rs"]

@@ -1,5 +1,5 @@
-//! The core allocates nothing for a heartbeat or a read. Allocations are counted, which does not depend on the load of
-//! the machine.
+//! The protocol allocates nothing for a heartbeat or a read. Unlike a time, a count of allocations does not depend on
+//! the load of the machine.
 
 #[path = "../benches/common/mod.rs"]
 mod common;

@@ -1,5 +1,5 @@
-//! A leader and a follower of the core in a calm network, driven step by step. Benchmarks time these steps, and tests
-//! count their instructions and allocations.
+//! A leader and a follower that run the protocol's steps while every request succeeds. The benchmarks time these steps
+//! and count their instructions, and a test counts their allocations.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -14,7 +14,8 @@ const LEASE: Duration = Duration::from_secs(10);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const START: Moment = Moment::from_nanos(1_000_000_000);
 
-/// More versions than the core remembers, so that they can be used again. They are made before anything is measured.
+/// Versions that are made in advance, so that no measurement includes their allocation. There are more of them than the
+/// protocol remembers, so they can be reused in a cycle.
 fn versions() -> Vec<Version> {
     (0..100).map(|number| Version::new(format!("0f9c2a52-6d3a-4a86-9b35-{number:012}"))).collect()
 }
@@ -29,7 +30,7 @@ pub(crate) struct Leader {
 impl Leader {
     /// A leader that holds its lease.
     pub(crate) fn new() -> Self {
-        let terms = HolderTiming {
+        let timing = HolderTiming {
             lease: LEASE,
             validity: Duration::from_secs(8),
             heartbeat: HEARTBEAT,
@@ -38,21 +39,28 @@ impl Leader {
             late: Duration::from_secs(2),
         };
         let creation = Observation::default().claimable(START, Absence::Free).expect("a new record can be created");
-        let holder = Holder::claim(&creation, terms, START);
-        let mut this = Self { holder, versions: versions(), heartbeats_sent: 0, now: START };
-        this.heartbeat();
-        assert_eq!(this.holder.phase(), Phase::Holding);
-        this
+        let holder = Holder::claim(&creation, timing, START);
+        let mut leader = Self { holder, versions: versions(), heartbeats_sent: 0, now: START };
+
+        // The first write is the claim, which takes the same steps as a heartbeat.
+        leader.heartbeat();
+        assert_eq!(leader.holder.phase(), Phase::Holding);
+        leader
     }
 
-    /// All steps of a heartbeat: it is due, it is sent, it is answered, and the next one is scheduled.
+    /// Sends the heartbeat that is due, handles its response, and advances the time to the next heartbeat.
     pub(crate) fn heartbeat(&mut self) {
         let version = self.versions[self.heartbeats_sent % self.versions.len()].clone();
-        assert!(self.holder.step(self.now) == Step::Send, "the heartbeat is due");
+        let step = self.holder.step(self.now);
+        assert!(step == Step::Send, "the heartbeat is due");
+
         black_box(self.holder.begin(SentAt(self.now), version.clone()));
-        assert!(self.holder.step(self.now) != Step::Send, "the next one is due later");
+        let step = self.holder.step(self.now);
+        assert!(step != Step::Send, "the next heartbeat is due later");
+
         self.now = self.now.after(ROUND_TRIP);
         self.holder.on_response(&version, &Response::Applied, self.now, 0.5);
+
         let Step::Wait(until) = self.holder.step(self.now) else { panic!("not held: {:?}", self.holder.phase()) };
         self.now = until;
         self.heartbeats_sent += 1;
@@ -68,7 +76,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// A follower that has found the schedule, and remembers as much as it ever will.
+    /// A follower in its steady state.
     pub(crate) fn new() -> Self {
         let plan = Plan { heartbeat: Some(HEARTBEAT), ..Plan::default() };
         let record = |version| {
@@ -82,25 +90,34 @@ impl Follower {
                 instructions: None,
             })
         };
-        let candidate = Candidate::new(Duration::from_secs(1), Absence::WaitsOutLease, false).phase_locked();
         let records = versions().into_iter().map(record).collect();
-        let mut this = Self { records, known: Observation::default(), candidate, now: START };
-        (0..200).for_each(|_| this.read());
-        this
+
+        let candidate = Candidate::new(Duration::from_secs(1), Absence::WaitsOutLease, false).phase_locked();
+        let mut follower = Self { records, known: Observation::default(), candidate, now: START };
+
+        // After these reads, the follower knows the holder's schedule, and its list of older versions is full.
+        for _ in 0..200 {
+            follower.read();
+        }
+        follower
     }
 
+    /// How many heartbeats the holder has sent so far.
     pub(crate) fn heartbeats(&self) -> usize {
         usize::try_from(self.now.since(START).as_nanos() / HEARTBEAT.as_nanos()).unwrap_or(usize::MAX)
     }
 
-    /// All steps of a read: it is due, it is answered, and the next one is scheduled.
+    /// Sends the read that is due, handles its response, and advances the time to the next read.
     pub(crate) fn read(&mut self) {
         let Next::Read(consistency) = self.candidate.next(&self.known, self.now) else { panic!("no read is due") };
-        let (seen, sent) = (self.records[self.heartbeats() % self.records.len()].clone(), SentAt(self.now));
+        let seen = self.records[self.heartbeats() % self.records.len()].clone();
+        let sent = SentAt(self.now);
+
         self.now = self.now.after(ROUND_TRIP);
         self.known.observe(seen, sent, ReceivedAt(self.now), consistency);
         self.candidate.read_succeeded(&self.known, sent, self.now);
-        let Next::Wait(until) = self.candidate.next(&self.known, self.now) else { panic!("it is held") };
+
+        let Next::Wait(until) = self.candidate.next(&self.known, self.now) else { panic!("the record is not held") };
         self.now = until;
     }
 }
