@@ -5,7 +5,7 @@
 //! | When is a command signalled or killed? Does this program campaign again or exit after a term? | [`decide`] |
 //! | What carries out those decisions? | [`driver`] |
 //! | What kills a command if this program can't? | [`process`] |
-//! | Under which leases does a command run? | [`lease`], [`ancestor_leases`] |
+//! | Under which leases does a command run, and on which clock? | [`lease`], [`ancestor_leases`], [`clock`] |
 //! | Which program is run as which user, and can it start? | [`command_line`], [`user`] |
 //! | Which hooks, files and health checks accompany a term? | [`hooks`], [`files`], [`health`] |
 //! | Does the command of a new release work? | [`readiness_gate`] |
@@ -16,6 +16,7 @@
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only the guard for Linux uses some of it"))]
 
 mod ancestor_leases;
+mod clock;
 mod command_line;
 mod decide;
 mod driver;
@@ -33,6 +34,7 @@ mod user;
 mod waiting;
 
 pub(crate) use ancestor_leases::AncestorLeases;
+pub(crate) use clock::boot_time;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
     AfterTerm, CommandOutcome, LeftoverPolicy, OnSuccess, PrespawnPlanner, PrespawnStep, Restart, RestartLimit,
@@ -46,8 +48,8 @@ pub(crate) use labeled_output::{OutputLabel, OutputTail};
 pub(crate) use lease::{InterruptibleLease, Lease, either};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{
-    GuardKind, GuardOptions, ReleaseOnCrash, boot_time, check_right_to_kill, check_system, raise_file_limit,
-    reap_orphans, run_helper_process, unkillable_processes,
+    GuardKind, GuardOptions, ReleaseOnCrash, check_right_to_kill, check_system, raise_file_limit, reap_orphans,
+    run_helper_process, unkillable_processes,
 };
 pub(crate) use readiness_gate::ReadinessGate;
 pub(crate) use signals::{StopSignals, die_if_interrupted, hold_signals, release_signals};

@@ -16,6 +16,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::ancestor_leases::AncestorLeases;
+use super::clock::boot_time;
 use super::command_line::{CommandKind, CommandLine, find_program};
 use super::decide::{
     CommandAction, CommandEvent, CommandExecution, CommandOutcome, LeaseSnapshot, LeftoverPolicy, RunningCommand,
@@ -25,7 +26,7 @@ use super::files::FileOptions;
 use super::labeled_output::{OutputLabel, OutputTail, pipes, print_lines};
 use super::lease::{Lease, either};
 use super::options::StopOptions;
-use super::process::{ProcessTree, ReleaseOnCrash, boot_time, check_right_to_kill, check_system};
+use super::process::{ProcessTree, ReleaseOnCrash, check_right_to_kill, check_system};
 use super::signals::StopSignals;
 use super::spare::SpareProcesses;
 use super::user::User;

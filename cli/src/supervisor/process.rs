@@ -48,7 +48,6 @@ use std::process::ExitCode;
 
 pub(crate) use guard_kind::{GuardKind, GuardOptions};
 use helper_process::HelperProcess;
-pub(crate) use message::boot_time;
 #[cfg(target_os = "linux")]
 pub(crate) use orphans::reap_orphans;
 pub(crate) use release::ReleaseOnCrash;

@@ -14,8 +14,8 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use super::clock::boot_time;
 use super::decide::{CommandEvent, CtrlCTarget, SignalSender, StopRequests};
-use super::process::boot_time;
 use crate::output::report_in_background;
 
 /// The signal mask with which this process was started.

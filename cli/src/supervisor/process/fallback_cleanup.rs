@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use super::group::{ProcessGroup, as_survivors};
 use super::guard_handle::GuardHandle;
 use super::guard_kind::GuardKind;
-use super::message::boot_time;
 use super::unkillable::UnkillableAlarm;
+use crate::supervisor::clock::boot_time;
 use crate::supervisor::decide::SurvivorState;
 
 /// How long the supervisor waits for the guard to exit before it sends the guard another signal.

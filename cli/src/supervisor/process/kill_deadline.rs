@@ -8,7 +8,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use super::guard_kind::GuardKind;
-use super::message::boot_time;
+use crate::supervisor::clock::boot_time;
 
 /// How often a guard without a timer reads the clock. The timeout of `poll` does not count the time that the machine
 /// sleeps, but the lease does.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
-    /// Kill the command and its descendants at this time of [`boot_time`]. Replaces the previous deadline.
+    /// Kill the command and its descendants at this time of [`boot_time`](crate::supervisor::boot_time). Replaces the previous deadline.
     KillAt(Duration),
     /// Send this signal to the command.
     Signal(i32),
@@ -41,7 +41,7 @@ pub(super) enum FromGuard {
 /// Tells a parked shim to execute the command. The shim reads this message from stdin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StartMessage {
-    /// The command must not start after this time of [`boot_time`].
+    /// The command must not start after this time of [`boot_time`](crate::supervisor::boot_time).
     pub(super) deadline: Duration,
     pub(super) variables: Vec<(String, String)>,
 }
@@ -51,16 +51,4 @@ pub(super) fn encode_line(message: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line
-}
-
-/// The time since this machine was booted, including the time that it was suspended. Leases run on this clock.
-pub(crate) fn boot_time() -> Duration {
-    #[cfg(target_os = "linux")]
-    let clock = rustix::time::ClockId::Boottime;
-    // On Darwin, this clock counts sleep, and is the same for all processes.
-    #[cfg(not(target_os = "linux"))]
-    let clock = rustix::time::ClockId::Monotonic;
-
-    let time = rustix::time::clock_gettime(clock);
-    Duration::try_from(time).unwrap_or_default()
 }

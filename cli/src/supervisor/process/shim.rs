@@ -11,9 +11,10 @@ use rustix::process::{Pid, Resource, Rlimit, getppid, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::helper_process::HelperProcess;
-use super::message::{StartMessage, boot_time};
+use super::message::StartMessage;
 use crate::exit;
 use crate::output::report;
+use crate::supervisor::clock::boot_time;
 use crate::supervisor::command_line::CommandLine;
 use crate::supervisor::signals::block_only;
 use crate::supervisor::user::User;

@@ -27,11 +27,12 @@ use super::guard_handle::GuardHandle;
 use super::guard_kind::GuardKind;
 use super::handshake::greet_guard;
 use super::helper_process::HelperProcess;
-use super::message::{FromGuard, StartMessage, ToGuard, boot_time, encode_line};
+use super::message::{FromGuard, StartMessage, ToGuard, encode_line};
 use super::release::{ReleaseOnCrash, TreeRegistration};
 use super::requirements::check_system;
 use super::shim::{CommandSetup, prefixed_variable, word_variable};
 use super::terminal::{ForegroundJob, take_terminal_back, take_terminal_from};
+use crate::supervisor::clock::boot_time;
 use crate::supervisor::command_line::{CommandKind, CommandLine};
 use crate::supervisor::decide::CommandEvent;
 
