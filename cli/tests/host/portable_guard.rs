@@ -1,8 +1,9 @@
 //! The limits of the portable guard. `.ci/guards` tests what it shares with the guard for Linux.
 
+use std::fs::File;
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Place, Running};
+use dynamo_elector_rig::cli::{Place, Running, guard_of, outlive, start_on_terminal};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -37,4 +38,70 @@ fn doctor_states_the_weaker_guarantee() {
     let place = Place::with_table();
     assert!(place.run("doctor --portable-guard").stdout.contains("can outlive the lease"));
     assert!(!place.run("doctor").stdout.contains("can outlive the lease"));
+}
+
+/// Ignores the signals that ask it to stop, and writes until its folder is removed.
+const STUBBORN: &str = "trap '' TERM HUP; while echo work >> log; do sleep 0.05; done";
+
+/// Starts `lock` at a terminal. Only there does the command begin in a group that another process leads.
+fn lock_at_terminal(place: &Place, stop_timeout: &str, command: &str) -> (Running, File) {
+    let lock = place.command(&format!("lock k --portable-guard --stop-timeout {stop_timeout} -- {command}"));
+    let mut session = Command::new("setsid");
+    session.arg("--ctty").arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
+    start_on_terminal(session)
+}
+
+#[track_caller]
+fn assert_own_group_dies_before_next_holder(job: &str, stop_timeout: &str, fault: impl Fn(&Place, &Running)) {
+    for command in ["timeout 100 sh job", "setsid sh job"] {
+        let place = Place::new();
+        place.write("job", job);
+        let (lock, _terminal) = lock_at_terminal(&place, stop_timeout, command);
+        place.wait_for_line("log", "work");
+
+        fault(&place, &lock);
+        place.run(&["lock", "k", "--", "sh", "-c", "echo next >> log"]).ok();
+        place.assert_quiet("log");
+        assert_eq!(place.lines("log").last().unwrap(), "next", "{command}");
+    }
+}
+
+#[test]
+fn own_group_of_the_command_dies_after_sigterm() {
+    assert_own_group_dies_before_next_holder(STUBBORN, "100ms", |_, lock| lock.signal(Signal::TERM));
+}
+
+#[test]
+fn own_group_of_the_command_dies_with_the_program() {
+    assert_own_group_dies_before_next_holder(STUBBORN, "1h", |_, lock| lock.signal(Signal::KILL));
+}
+
+#[test]
+fn own_group_of_the_command_dies_in_an_outage() {
+    assert_own_group_dies_before_next_holder(STUBBORN, "1h", |place, lock| {
+        let guard = guard_of(lock);
+        let _outage = place.block_table();
+        outlive(&[guard], || {});
+    });
+}
+
+#[test]
+fn own_group_of_the_command_dies_at_the_deadline() {
+    assert_own_group_dies_before_next_holder(STUBBORN, "1h", |place, lock| place.suspend(lock));
+}
+
+#[test]
+fn own_group_of_the_command_dies_after_its_guard() {
+    // The pause lets the guard report the start.
+    let job = format!("sleep 0.3; {STUBBORN}");
+    assert_own_group_dies_before_next_holder(&job, "1h", |_, lock| kill_process(guard_of(lock), Signal::KILL).unwrap());
+}
+
+#[test]
+fn leftovers_in_the_own_group_of_the_command_die_before_the_release() {
+    let job = format!("({STUBBORN}) & until test -e log; do sleep 0.01; done");
+    assert_own_group_dies_before_next_holder(&job, "100ms", |_, _| {});
+
+    let job = format!("(sleep 0.5; {STUBBORN}) &");
+    assert_own_group_dies_before_next_holder(&job, "1h", |_, lock| kill_process(guard_of(lock), Signal::KILL).unwrap());
 }

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use dynamo_elector_rig::cli::Place;
+use dynamo_elector_rig::cli::{Place, start_on_terminal};
 
 const BOTH_GUARDS: [&[&str]; 2] = [&[], &["--portable-guard"]];
 
@@ -14,7 +14,7 @@ const COMMAND: &str = "(read line < leave; exec setsid sleep 1000) & echo $PPID 
 /// Starts `lock`, and defines the functions of a scenario.
 const SETUP: &str = r#"
 mkfifo end leave
-"$@" &
+"$@" <&0 &
 supervisor=$!
 until test -s ids; do sleep 0.01; done
 read guard command < ids
@@ -47,14 +47,18 @@ fn signals_after(scenario: &str, options: &[&str]) -> Vec<String> {
     let mut lock = place.command("lock k --stop-timeout 1h --settle 1h");
     lock.args(options).args(["--", "sh", "-c", COMMAND]);
 
+    let mut namespace = place.logged(in_namespace(&place, scenario, &[], &lock));
+    assert_eq!(namespace.code(), 0, "{:?}", place.lines("output"));
+    place.lines("signals")
+}
+
+/// `wrapper` precedes `lock`.
+fn in_namespace(place: &Place, scenario: &str, wrapper: &[&str], lock: &Command) -> Command {
     let mut namespace = Command::new("unshare");
     namespace.args(["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
     namespace.args(["bash", "-c", &format!("{SETUP}{scenario}{REPORT}"), "bash"]);
-    namespace.arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
-    let mut namespace = place.logged(namespace);
-
-    assert_eq!(namespace.code(), 0, "{:?}", place.lines("output"));
-    place.lines("signals")
+    namespace.args(wrapper).arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
+    namespace
 }
 
 #[test]
@@ -96,4 +100,35 @@ fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspende
         kill -CONT $guard
         wait_until_gone $guard";
     assert_eq!(signals_after(scenario, &[]), ["USR1"]);
+}
+
+/// At a terminal, a command can have processes in two groups. The id of one is free while the other keeps the lock.
+#[test]
+fn portable_guard_and_supervisor_spare_the_id_of_the_group_that_has_ended_first() {
+    // The command stays in the terminal's group, or leaves it. `free` is the id that then has no group.
+    for (wrapper, free) in [("env", "$command"), ("setsid", "$(cat leader)")] {
+        for victim in ["$guard", "$supervisor"] {
+            let place = Place::new();
+            let job = format!("cut -d ' ' -f 1 /proc/$PPID/task/$PPID/children > leader; trap '' HUP; {COMMAND}");
+            let mut lock = place.command("lock k --portable-guard --stop-timeout 1h");
+            lock.args(["--", wrapper, "sh", "-c", &job]);
+
+            // The pause lets the guard probe the groups.
+            let scenario = format!(
+                "echo > end
+                wait_until_gone $command
+                wait_until_gone $(cat leader)
+                sleep 1
+                reuse {free}
+                kill -KILL {victim}
+                wait $supervisor
+                wait_until_gone $guard"
+            );
+            let namespace = in_namespace(&place, &scenario, &["setsid", "--ctty"], &lock);
+            let (mut namespace, _terminal) = start_on_terminal(namespace);
+
+            assert_eq!(namespace.code(), 0, "{wrapper} {victim}");
+            assert_eq!(place.lines("signals"), ["USR1"], "{wrapper} {victim}");
+        }
+    }
 }

@@ -191,14 +191,14 @@ pub(super) fn is_in_own_group(pid: i32) -> bool {
     group_of(getpid().as_raw_nonzero().get()) == Some(group)
 }
 
-/// Lists each living process that descends from `guard` or belongs to `group`, as "name (pid)".
-pub(super) fn describe_tree(guard: Option<Pid>, group: Option<Pid>) -> Vec<String> {
+/// Lists each living process that descends from `guard` or belongs to one of `groups`, as "name (pid)".
+pub(super) fn describe_tree(guard: Option<Pid>, groups: &[Pid]) -> Vec<String> {
     let processes = process_table();
     let below_guard = guard.map(|guard| descendants(&processes, guard.as_raw_nonzero().get())).unwrap_or_default();
 
     let mut names = Vec::new();
     for process in processes {
-        let is_member = group.is_some_and(|group| group.as_raw_nonzero().get() == process.group);
+        let is_member = groups.iter().any(|group| group.as_raw_nonzero().get() == process.group);
         let is_of_tree = is_member || below_guard.contains(&process.pid);
         if is_of_tree
             && !process.is_zombie

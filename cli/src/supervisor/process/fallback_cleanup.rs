@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal};
 use tokio::sync::watch;
 
-use super::group::{ProcessGroup, as_survivors};
+use super::group::{ProcessGroup, as_survivors, kill_groups, wait_for_groups};
 use super::guard_handle::GuardHandle;
 use super::guard_kind::GuardKind;
 use super::unkillable::UnkillableAlarm;
@@ -22,8 +22,8 @@ pub(super) struct FallbackCleanup {
     pub(super) guard: Arc<GuardHandle>,
     /// The guard's kill deadline, which moves for as long as the lease is renewed.
     pub(super) kill_at: watch::Receiver<Duration>,
-    /// The command's process group, if the guard has reported it.
-    pub(super) group: Option<Pid>,
+    /// The command's process groups, without those that the guard has reported as empty.
+    pub(super) groups: Vec<Pid>,
     /// Children that the supervisor had before it started the guard. They are not the command's, so they are spared.
     pub(super) earlier_children: BTreeSet<i32>,
     /// Whether the command runs in the supervisor's own process group.
@@ -36,7 +36,7 @@ impl FallbackCleanup {
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => self.kill_adopted_orphans(),
-            GuardKind::Portable => self.end_group(),
+            GuardKind::Portable => self.end_groups(),
         }
     }
 
@@ -63,23 +63,23 @@ impl FallbackCleanup {
         kill_descendants_except(|child| guard_pids().contains(&child) || is_unrelated(child), || self.is_overdue());
     }
 
-    /// Ends the process group of a portable guard's command. Only the guard knows whether the group's id is still
-    /// valid, so the supervisor resumes the guard and lets it kill the group.
-    fn end_group(&self) {
+    /// Ends the process groups of a portable guard's command. Only the guard knows whether their ids are still
+    /// valid, so the supervisor resumes the guard and lets it kill the groups.
+    fn end_groups(&self) {
         self.resume_guard_until_it_ends();
 
-        // A guard that was not killed by a signal has killed its group before it exited, even after an error.
+        // A guard that was not killed by a signal has killed its groups before it exited, even after an error.
         let has_exited = self.guard.exit_status().is_some_and(|status| status.code().is_some());
         if has_exited {
             return;
         }
 
-        let mut group = ProcessGroup::new(self.group);
+        let mut groups: Vec<ProcessGroup> = self.groups.iter().copied().map(ProcessGroup::new).collect();
         if self.is_overdue() {
-            // The supervisor may have been suspended for any time since the guard died, so the id may have been reused.
-            group.wait_until_dead();
+            // The supervisor may have been suspended for any time since the guard died, so an id may have been reused.
+            wait_for_groups(&mut groups);
         } else {
-            group.kill(|| {});
+            kill_groups(&mut groups, || {});
         }
     }
 
@@ -91,10 +91,8 @@ impl FallbackCleanup {
             if self.guard.ends_within(GUARD_EXIT_TIMEOUT) {
                 return;
             }
-            if let Some(group) = self.group {
-                let verdict = SurvivorState::of(start.elapsed(), false, self.is_overdue());
-                alarm.record_survivors(&as_survivors(group), verdict);
-            }
+            let verdict = SurvivorState::of(start.elapsed(), false, self.is_overdue());
+            alarm.record_survivors(&as_survivors(self.groups.iter().copied()), verdict);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Signals and probes a command's process group. The portable guard has no other way to reach the descendants.
+//! Signals and probes a command's process groups. The portable guard has no other way to reach the descendants.
+//!
+//! A command has at most two groups: the group in which it starts, and the group that it creates with `setpgid` or
+//! `setsid`, as `timeout` does. The second has the command's own id. Without a terminal, the command leads its group
+//! from the start, so the two are the same.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -6,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, test_kill_process_group};
 
-use super::send_signal::SignalTarget;
+use super::send_signal::{SignalTarget, send_to_all};
 use super::unkillable::UnkillableAlarm;
 use crate::supervisor::decide::SurvivorState;
 
@@ -16,24 +20,35 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct ProcessGroup {
-    /// `None` once the group was found empty, because the kernel may reuse the id from then on.
-    id: Option<Pid>,
+    id: Pid,
+    /// Set once the group was found empty, because the kernel may reuse the id from then on.
+    is_forgotten: bool,
     #[cfg(target_os = "linux")]
     zombies: super::descendants::ZombieCheck,
 }
 
 impl ProcessGroup {
-    /// A group without an id counts as empty, and gets no signals.
-    pub(super) fn new(id: Option<Pid>) -> Self {
+    pub(super) fn new(id: Pid) -> Self {
         Self {
             id,
+            is_forgotten: false,
             #[cfg(target_os = "linux")]
             zombies: super::descendants::ZombieCheck::default(),
         }
     }
 
+    /// The id, for as long as it may be signalled.
+    pub(super) fn id(&self) -> Option<Pid> {
+        if self.is_forgotten { None } else { Some(self.id) }
+    }
+
+    /// The id that the group has or has had. It is only for reports.
+    pub(super) fn former_id(&self) -> Pid {
+        self.id
+    }
+
     pub(super) fn signal(&self, signal: Signal) {
-        if let Some(id) = self.id {
+        if let Some(id) = self.id() {
             SignalTarget::Group(id).send_or_report(signal);
         }
     }
@@ -44,7 +59,7 @@ impl ProcessGroup {
     pub(super) fn signal_if_child_is_member(&self, signal: Signal) {
         use rustix::process::WaitId;
 
-        let Some(id) = self.id else { return };
+        let Some(id) = self.id() else { return };
         let has_child = super::descendants::peek_children(WaitId::Pgid(Some(id))).is_ok();
         if has_child {
             self.signal(signal);
@@ -54,7 +69,9 @@ impl ProcessGroup {
     /// Forgets the id if the group is empty, which only ESRCH proves. Darwin answers EPERM for a group of zombies, but
     /// also for another user's living processes. Its init reaps zombies promptly, so a later probe tells the two apart.
     pub(super) fn forget_if_empty(&mut self) {
-        self.id.take_if(|id| test_kill_process_group(*id) == Err(Errno::SRCH));
+        if !self.is_forgotten {
+            self.is_forgotten = test_kill_process_group(self.id) == Err(Errno::SRCH);
+        }
     }
 
     /// Whether the group is empty or, on Linux, has only zombies left.
@@ -63,58 +80,75 @@ impl ProcessGroup {
 
         // Zombies may keep the group from becoming empty, because PID 1 of a container may never reap orphans.
         #[cfg(target_os = "linux")]
-        if let Some(id) = self.id {
+        if let Some(id) = self.id() {
             return self.zombies.has_only_zombies(id);
         }
-        self.id.is_none()
+        self.is_forgotten
     }
+}
 
-    /// Kills the group, and returns when it is dead. `reap` must reap the caller's own children in the group.
-    pub(super) fn kill(&mut self, reap: impl FnMut()) {
-        self.signal_until_dead(Some(Signal::KILL), reap);
+/// Kills the groups, and returns when all are dead. `reap` must reap the caller's own children in the groups.
+///
+/// The group in which the command has started must come first. A living command can leave it for a group of its own.
+pub(super) fn kill_groups(groups: &mut [ProcessGroup], reap: impl FnMut()) {
+    signal_until_dead(groups, Some(Signal::KILL), reap);
+}
+
+/// Blocks until the groups have ended by themselves. This sends no signal, so it is harmless if an id has been reused.
+pub(super) fn wait_for_groups(groups: &mut [ProcessGroup]) {
+    // Wait for one group at a time, because a command in the first group may still create the second.
+    for group in groups {
+        signal_until_dead(std::slice::from_mut(group), None, || {});
     }
+}
 
-    /// Blocks until the group has ended by itself. This sends no signal, so it is harmless if the id has been reused.
-    pub(super) fn wait_until_dead(&mut self) {
-        self.signal_until_dead(None, || {});
-    }
-
-    /// Repeats the signal in each round, because Darwin signals a snapshot of the members, which may miss a new child.
-    fn signal_until_dead(&mut self, signal: Option<Signal>, mut reap: impl FnMut()) {
-        let start = Instant::now();
-        let mut alarm = UnkillableAlarm::new();
-
-        while let Some(id) = self.id {
-            let sent = signal.map_or(Ok(()), |signal| SignalTarget::Group(id).send(signal));
-            reap();
-            if self.is_dead() {
-                break;
-            }
-
-            // On Darwin, an early error may only mean that zombies are left, so an error is reported only if it lasts.
-            let verdict = SurvivorState::of(start.elapsed(), sent.is_err(), false);
-            if let Err(error) = sent
-                && verdict != SurvivorState::Dying
-            {
-                alarm.record_signal_error(error);
-            }
-            alarm.record_survivors(&as_survivors(id), verdict);
-
-            let pause = (start.elapsed() / 4).clamp(PROBE_INTERVAL / 10, PROBE_INTERVAL);
-            std::thread::sleep(pause);
+/// Whether all groups are dead. Each group is probed, so that each forgets its id as soon as it is empty.
+pub(super) fn are_all_dead(groups: &mut [ProcessGroup]) -> bool {
+    let mut are_all_dead = true;
+    for group in groups {
+        if !group.is_dead() {
+            are_all_dead = false;
         }
     }
+    are_all_dead
 }
 
-/// Represents a group in an [`UnkillableAlarm`] by its negated id, which is the notation of `kill`.
-pub(super) fn as_survivors(group: Pid) -> BTreeSet<i32> {
-    BTreeSet::from([-group.as_raw_nonzero().get()])
+/// Repeats the signal in each round, because Darwin signals a snapshot of the members, which may miss a new child.
+fn signal_until_dead(groups: &mut [ProcessGroup], signal: Option<Signal>, mut reap: impl FnMut()) {
+    let start = Instant::now();
+    let mut alarm = UnkillableAlarm::new();
+
+    loop {
+        let targets = groups.iter().filter_map(ProcessGroup::id).map(SignalTarget::Group);
+        let sent = signal.map_or(Ok(()), |signal| send_to_all(targets, signal));
+        reap();
+        if are_all_dead(groups) {
+            return;
+        }
+
+        // On Darwin, an early error may only mean that zombies are left, so an error is reported only if it lasts.
+        let verdict = SurvivorState::of(start.elapsed(), sent.is_err(), false);
+        if let Err(error) = sent
+            && verdict != SurvivorState::Dying
+        {
+            alarm.record_signal_error(error);
+        }
+        alarm.record_survivors(&as_survivors(groups.iter().filter_map(ProcessGroup::id)), verdict);
+
+        let pause = (start.elapsed() / 4).clamp(PROBE_INTERVAL / 10, PROBE_INTERVAL);
+        std::thread::sleep(pause);
+    }
 }
 
-/// Lists the members of a group as "name (pid)". `None` if `ps` fails or takes too long.
+/// Represents groups in an [`UnkillableAlarm`] by their negated ids, which is the notation of `kill`.
+pub(super) fn as_survivors(groups: impl Iterator<Item = Pid>) -> BTreeSet<i32> {
+    groups.map(|group| -group.as_raw_nonzero().get()).collect()
+}
+
+/// Lists the members of the groups as "name (pid)". `None` if `ps` fails or takes too long.
 #[cfg(not(target_os = "linux"))]
-pub(super) async fn describe_members(group: Option<Pid>) -> Option<Vec<String>> {
-    let group = group?.to_string();
+pub(super) async fn describe_members(groups: &[Pid]) -> Option<Vec<String>> {
+    let groups: Vec<String> = groups.iter().map(Pid::to_string).collect();
     let mut ps = tokio::process::Command::new("/bin/ps");
     ps.args(["-A", "-o", "pgid=", "-o", "pid=", "-o", "ucomm="]).kill_on_drop(true);
     let table = tokio::time::timeout(Duration::from_millis(500), ps.output()).await.ok()?.ok()?;
@@ -123,7 +157,7 @@ pub(super) async fn describe_members(group: Option<Pid>) -> Option<Vec<String>> 
     for line in String::from_utf8_lossy(&table.stdout).lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         if let [pgid, pid, name @ ..] = words.as_slice()
-            && *pgid == group
+            && groups.iter().any(|group| group == pgid)
         {
             names.push(format!("{} ({pid})", name.join(" ")));
         }

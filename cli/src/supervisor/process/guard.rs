@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(target_os = "linux")]
 use super::descendants::{kill_descendants, open_proc, signal_descendants};
-use super::group::{PROBE_INTERVAL, ProcessGroup};
+use super::group::{PROBE_INTERVAL, ProcessGroup, are_all_dead, kill_groups};
 use super::guard_kind::GuardKind;
 use super::handshake::greet_supervisor;
 use super::helper_process::HelperProcess;
@@ -81,7 +81,7 @@ impl HelperProcess for GuardProcess {
         let mut releaser = None;
         let mut processes = GuardedProcesses {
             command: None,
-            group: ProcessGroup::new(None),
+            groups: Vec::new(),
             leader: None,
             keys: KeySignalPipe::default(),
             foreground: None,
@@ -170,8 +170,9 @@ fn guard_command(
 /// The processes that the guard may signal. Each id is forgotten as soon as the kernel may reuse it.
 struct GuardedProcesses {
     command: Option<Pid>,
-    /// The command's group. It counts as empty if the command has joined a job that has other programs in it.
-    group: ProcessGroup,
+    /// The group in which the command has started, unless that is a job with other programs in it, and then the group
+    /// that has the command's own id. The command may create that group at any time, and no other process can.
+    groups: Vec<ProcessGroup>,
     /// The [`TerminalGroupLeader`](super::terminal::TerminalGroupLeader), which forwards the terminal's signals.
     leader: Option<Pid>,
     keys: KeySignalPipe,
@@ -198,7 +199,7 @@ impl GuardedProcesses {
                 let (leader, keys) = start_leader(job.group)?;
                 self.leader = Some(leader);
                 self.keys = keys;
-                self.group = ProcessGroup::new(self.leader);
+                self.groups.push(ProcessGroup::new(leader));
             }
             None => {}
         }
@@ -213,9 +214,7 @@ impl GuardedProcesses {
         let command = Pid::from_child(&child);
         let group = group.unwrap_or(command);
         self.command = Some(command);
-        if shared_group.is_none() {
-            self.group = ProcessGroup::new(Some(group));
-        }
+        self.groups.push(ProcessGroup::new(command));
 
         leave_session(group)?;
         // Ctrl-Z may have stopped the command before its group was orphaned.
@@ -262,6 +261,13 @@ impl GuardedProcesses {
                 remaining = self.reap(sigchld, &mut None);
             }
 
+            // If this guard is killed, the supervisor signals the groups. So it must learn which ids may be reused.
+            if remaining != RemainingProcesses::Nothing {
+                for group in self.take_empty_groups() {
+                    supervisor.send(FromGuard::GroupEnded(group.as_raw_nonzero().get()));
+                }
+            }
+
             // Report keys before the exit, because the supervisor must know whether Ctrl-C has ended the command.
             for signal in self.keys.read() {
                 supervisor.send(FromGuard::Key(signal));
@@ -293,7 +299,9 @@ impl GuardedProcesses {
     /// each guard killed immediately, the commands of the last guards would run until most other commands were dead.
     fn freeze(&self) {
         #[cfg(target_os = "linux")]
-        self.group.signal_if_child_is_member(Signal::STOP);
+        for group in &self.groups {
+            group.signal_if_child_is_member(Signal::STOP);
+        }
         self.signal_all(Signal::STOP);
         std::thread::sleep(FREEZE_TIME);
     }
@@ -313,14 +321,18 @@ impl GuardedProcesses {
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => signal_descendants(signal),
-            GuardKind::Portable => self.group.signal(signal),
+            GuardKind::Portable => {
+                for group in &self.groups {
+                    group.signal(signal);
+                }
+            }
         }
     }
 
     /// Kills all processes, and returns when none is left. If the command was not reaped before, `on_command_exit` is
     /// called with its status.
     fn kill(&mut self, mut on_command_exit: impl FnMut(WaitStatus)) {
-        let mut group = std::mem::replace(&mut self.group, ProcessGroup::new(None));
+        let mut groups = std::mem::take(&mut self.groups);
         let command = self.command.take();
         let mut reaped = |pid, status| {
             if Some(pid) == command {
@@ -331,16 +343,18 @@ impl GuardedProcesses {
         match GuardKind::chosen() {
             #[cfg(target_os = "linux")]
             GuardKind::Subreaper => {
-                // Kill the group first, because finding all descendants takes long on a busy machine.
-                group.signal_if_child_is_member(Signal::KILL);
+                // Kill the groups first, because finding all descendants takes long on a busy machine.
+                for group in &groups {
+                    group.signal_if_child_is_member(Signal::KILL);
+                }
                 kill_descendants(reaped);
             }
             GuardKind::Portable => {
-                // The command may have left the group. Its own id is safe to signal, because it is an unreaped child.
+                // The command may be in neither group. Its id is safe to signal, because it is an unreaped child.
                 if let Some(command) = command {
                     SignalTarget::Process(command).send_or_report(Signal::KILL);
                 }
-                group.kill(|| {
+                kill_groups(&mut groups, || {
                     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
                         reaped(pid, status);
                     }
@@ -358,14 +372,24 @@ impl GuardedProcesses {
         _ = sigchld.read(&mut [0; 1_024]);
 
         let remaining = self.reap_batch(command_status);
-        self.group.forget_if_empty();
+        for group in &mut self.groups {
+            // While the command is unreaped, its id is safe, and it may still create the group with that id.
+            if group.id() != self.command {
+                group.forget_if_empty();
+            }
+        }
 
         // The portable guard adopts no orphans, so the command's descendants may live although the guard has no child.
         let has_no_children = remaining == RemainingProcesses::Nothing;
-        if has_no_children && GuardKind::chosen() == GuardKind::Portable && !self.group.is_dead() {
+        if has_no_children && GuardKind::chosen() == GuardKind::Portable && !are_all_dead(&mut self.groups) {
             return RemainingProcesses::Living;
         }
         remaining
+    }
+
+    /// Removes the groups that were found empty, and returns their former ids.
+    fn take_empty_groups(&mut self) -> Vec<Pid> {
+        self.groups.extract_if(.., |group| group.id().is_none()).map(|group| group.former_id()).collect()
     }
 
     /// Reaps up to [`REAP_BATCH`] children, and forgets their ids. The result covers only the guard's own children.

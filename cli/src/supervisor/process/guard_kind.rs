@@ -32,7 +32,7 @@ pub(crate) enum GuardKind {
     #[cfg(target_os = "linux")]
     #[default]
     Subreaper,
-    /// The guard needs only POSIX calls, and knows only the command's process group.
+    /// The guard needs only POSIX calls, and knows only the command's process groups.
     #[cfg_attr(not(target_os = "linux"), default)]
     Portable,
 }

@@ -26,6 +26,8 @@ pub(super) enum FromGuard {
         pid: i32,
         group: i32,
     },
+    /// This group of the command is empty, so the kernel may reuse its id. Other processes of the command are left.
+    GroupEnded(i32),
     /// The terminal has sent this signal to the command's group.
     Key(i32),
     /// The command has ended with this exit code. `has_rest` is set if some of its descendants are still alive.

@@ -59,7 +59,7 @@ impl SignalTarget {
     pub(super) fn send_or_report(self, signal: Signal) {
         match self.send(signal) {
             Ok(()) => {}
-            // Darwin also returns EPERM for a group of zombies. `ProcessGroup::kill` reports the error if it lasts.
+            // Darwin also returns EPERM for a group of zombies. `kill_groups` reports the error if it lasts.
             Err(SignalError { target: Self::Group(_), error: Errno::PERM, .. }) if cfg!(target_vendor = "apple") => {}
             Err(error) => error.report(),
         }

@@ -111,7 +111,7 @@ fn take_terminal() -> std::io::Result<()> {
 /// Takes the terminal back if its foreground group is dead. A living group keeps the terminal, because that group may
 /// be the shell, which takes the terminal when the supervisor is stopped.
 pub(super) fn take_terminal_back() {
-    if ProcessGroup::new(foreground_group()).is_dead() {
+    if foreground_group().is_none_or(|group| ProcessGroup::new(group).is_dead()) {
         // An error is ignored, because the terminal may have been closed.
         _ = take_terminal();
     }

@@ -51,8 +51,11 @@ const MAX_LISTED_PROCESSES: usize = 10;
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
     guard: Arc<GuardHandle>,
-    /// The command's process group, once the guard has reported it.
-    group: Option<Pid>,
+    /// The process group in which the command has started. It is only compared, and never signalled.
+    start_group: Option<Pid>,
+    /// The groups that belong to the command alone, until the guard reports them as empty. The last has the command's
+    /// own id, and exists only if the command leads a group.
+    groups: Vec<Pid>,
     /// Set if guards release the lease after the supervisor's death.
     registration: Option<Arc<TreeRegistration>>,
     messages: Lines<BufReader<OwnedReadHalf>>,
@@ -129,7 +132,8 @@ impl ProcessTree {
         let (reader, socket) = stream.into_split();
         let mut tree = Self {
             guard: Arc::new(guard),
-            group: None,
+            start_group: None,
+            groups: Vec::new(),
             registration,
             messages: BufReader::new(reader).lines(),
             socket,
@@ -203,7 +207,7 @@ impl ProcessTree {
 
     /// Takes the terminal back from the processes that the command has left in its group.
     pub(crate) fn take_terminal(&self) {
-        if let Some(group) = self.group {
+        if let Some(group) = self.start_group {
             take_terminal_from(group);
         }
     }
@@ -211,12 +215,9 @@ impl ProcessTree {
     /// Lists the living processes for the log, as in "gzip (4711), tee (4712)".
     pub(crate) async fn describe_processes(&self) -> String {
         #[cfg(target_os = "linux")]
-        let mut names = {
-            let is_shared = self.job.is_some_and(|job| job.is_shared);
-            super::descendants::describe_tree(self.guard.pid(), if is_shared { None } else { self.group })
-        };
+        let mut names = super::descendants::describe_tree(self.guard.pid(), &self.groups);
         #[cfg(not(target_os = "linux"))]
-        let mut names = super::group::describe_members(self.group).await.unwrap_or_default();
+        let mut names = super::group::describe_members(&self.groups).await.unwrap_or_default();
 
         if names.len() > MAX_LISTED_PROCESSES {
             let others = names.split_off(MAX_LISTED_PROCESSES);
@@ -233,7 +234,7 @@ impl ProcessTree {
             GuardKind::Subreaper => self.guard.signal(Signal::KILL),
             GuardKind::Portable if self.guard_exit_deadline.is_some() => {}
             // The command would outlive a killed portable guard. So close the socket and resume the guard, which then
-            // kills the group itself.
+            // kills the groups itself.
             GuardKind::Portable => {
                 // This fails only if the guard has closed the socket already.
                 _ = shutdown(self.socket.as_ref(), Shutdown::Write);
@@ -270,9 +271,10 @@ impl ProcessTree {
             };
             match serde_json::from_str(&message)? {
                 FromGuard::Started { pid, group } => {
-                    self.group = Pid::from_raw(group);
+                    self.record_groups(pid, group);
                     return Ok(CommandEvent::Started { pid, has_terminal: self.job.is_some() });
                 }
+                FromGuard::GroupEnded(ended) => self.groups.retain(|group| group.as_raw_nonzero().get() != ended),
                 FromGuard::Key(signal) => return Ok(CommandEvent::Key(signal)),
                 FromGuard::Exited { code, is_by_signal, has_rest } => {
                     return Ok(CommandEvent::Exited { code, is_by_signal, has_leftovers: has_rest });
@@ -286,15 +288,29 @@ impl ProcessTree {
         Ok(CommandEvent::AllDead)
     }
 
+    fn record_groups(&mut self, command: i32, start_group: i32) {
+        self.start_group = Pid::from_raw(start_group);
+        if start_group != command && !self.shares_group() {
+            self.groups.extend(self.start_group);
+        }
+        self.groups.extend(Pid::from_raw(command));
+    }
+
+    /// Whether the command has started in the supervisor's own process group.
+    fn shares_group(&self) -> bool {
+        self.job.is_some_and(|job| job.is_shared)
+    }
+
     /// Starts the [`FallbackCleanup`] in a thread, unless it has been started already. Returns that thread's handle.
     fn start_cleanup(&mut self) -> &mut JoinHandle<()> {
+        let shares_group = self.shares_group();
         self.cleanup.get_or_insert_with(|| {
             let cleanup = FallbackCleanup {
                 guard: Arc::clone(&self.guard),
                 kill_at: self.kill_at.subscribe(),
-                group: self.group,
+                groups: self.groups.clone(),
                 earlier_children: std::mem::take(&mut self.earlier_children),
-                shares_group: self.job.is_some_and(|job| job.is_shared),
+                shares_group,
             };
             let registration = self.registration.clone();
             let liveness_token = self.liveness_token.take();
