@@ -11,6 +11,7 @@ use anyhow::Context;
 use dynamo_elector::{EndReason, LeadershipView};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use signal_hook::consts::SIGTERM;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -408,6 +409,7 @@ impl Supervisor {
                     CommandAction::SignalLeftovers(signal) => tree.signal_leftovers(signal).await,
                     CommandAction::ForwardKey(signal) => tree.forward_key(signal).await,
                     CommandAction::Kill => tree.kill().await,
+                    CommandAction::TerminateLeftovers => self.terminate_leftovers(&mut tree).await,
                     CommandAction::KillLeftovers => self.kill_leftovers(&mut tree).await,
                     CommandAction::TakeTerminal => tree.take_terminal(),
                     CommandAction::KillGuard => tree.kill_guard(),
@@ -426,10 +428,19 @@ impl Supervisor {
         }
     }
 
+    async fn terminate_leftovers(&self, tree: &mut ProcessTree) {
+        let processes = tree.describe_processes().await;
+        tree.signal_leftovers(SIGTERM).await;
+        self.log_unfinished_leftovers(&processes);
+    }
+
     async fn kill_leftovers(&self, tree: &mut ProcessTree) {
         let processes = tree.describe_processes().await;
         tree.kill().await;
+        self.log_unfinished_leftovers(&processes);
+    }
 
+    fn log_unfinished_leftovers(&self, processes: &str) {
         // Logged as an error so that it appears with `-q`, because the exit status does not show that work may be lost.
         tracing::error!(
             "{} has ended, and its background processes were killed because they did not finish in time: {processes}. \

@@ -51,7 +51,7 @@ impl CheckOptions {
     /// Creates the hook that runs the check, or returns `None` if `--check` is not set.
     pub(crate) fn hook(&self, command: &Supervisor) -> anyhow::Result<Option<Hook>> {
         let Some(line) = &self.check else { return Ok(None) };
-        // Kill a check's leftovers immediately. Only its exit status matters, and waiting would delay the next check.
+        // Do not wait for a check's leftovers. Only its exit status matters, and waiting would delay the next check.
         let command = command.clone().with_leftovers(LeftoverPolicy::Kill);
         Hook::new("--check", line, self.check_timeout, &command).map(Some)
     }

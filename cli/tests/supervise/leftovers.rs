@@ -68,12 +68,54 @@ fn killed_leftovers_are_named_despite_quiet() {
 }
 
 #[test]
-fn failed_service_does_not_wait_for_its_leftovers() {
+fn failed_service_waits_only_briefly_for_its_leftovers() {
     let place = Place::new();
     let mut run = start(&place, "run e --restart never --stop-timeout 1h", "sleep 1000 & exit 3");
 
     assert_eq!(run.code(), 3);
     place.wait_for_line("output", "background processes were killed");
+}
+
+/// The filter is an ordinary leftover when the script has crashed.
+#[test]
+fn last_words_of_a_failed_service_pass_its_filter() {
+    let script = "mkfifo pipe; (trap '' TERM; read -r line; sleep 0.05; echo $line >> log) < pipe &
+        exec > pipe; echo out of memory; exit 3";
+    for verb in ["run e --restart never", "run e --shards 1"] {
+        let place = Place::new();
+        let _run = start(&place, verb, &format!("rm -f pipe; {script}"));
+        assert_eq!(place.wait_for_line("log", ""), "out of memory", "{verb}");
+    }
+}
+
+#[test]
+fn leftovers_get_sigterm_before_they_are_killed() {
+    let place = Place::new();
+    place.write("crontab", "#: background=kill\n@every 1s sh job\n");
+    place.write("fails", "sh job; exit 1");
+    // The daemon survives SIGTERM, and is suspended when that signal arrives.
+    let job = "(trap 'echo >> asked' TERM; echo > ready; while echo >> log; do sleep 0.05; done) &
+        until test -e ready; do sleep 0.01; done; rm ready; kill -STOP $!";
+    place.write("job", job);
+
+    for arguments in [
+        &["lock", "a", "--stop-timeout", "100ms", "--", "sh", "job"][..],
+        &["lock", "b", "--stop-timeout", "0s", "--stop-signal", "INT", "--", "sh", "fails"],
+        &["run", "c", "--restart", "never", "--", "sh", "fails"],
+        &["run", "d", "--check", "sh job", "--check-every", "100ms", "--", "sleep", "100"],
+        &["cron", "e", "crontab", "--drain", "0s"],
+    ] {
+        println!("{arguments:?}");
+        let mut program = place.logged(place.command(arguments));
+        place.wait_for_line("asked", "");
+
+        program.signal(Signal::TERM);
+        program.ended();
+        for file in ["asked", "ready"] {
+            _ = std::fs::remove_file(place.path().join(file));
+        }
+    }
+    place.assert_quiet("log");
 }
 
 #[test]

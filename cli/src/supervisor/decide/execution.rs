@@ -1,8 +1,10 @@
 //! The state machine for one execution of a command. It decides which signals to send, and when to kill.
 //!
 //! ```text
-//! Working ──▶ AwaitingLeftovers ──▶ Stopping ──▶ Killing       phases may be skipped, but are never revisited
+//! Working ──▶ AwaitingLeftovers ──▶ TerminatingLeftovers ──▶ Stopping ──▶ Killing
 //! ```
+//!
+//! Phases may be skipped, but are never revisited.
 //!
 //! The *first process* is the process that was started for the command. *Leftovers* are the descendants that outlive
 //! the first process.
@@ -26,6 +28,10 @@ const GUARD_KILL_TIMEOUT: Duration = Duration::from_millis(25);
 /// How long the guard may take to kill the leftovers of a command that has exited by itself. A stop request shortens
 /// this time to [`GUARD_KILL_TIMEOUT`].
 const LEFTOVER_KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time between SIGTERM and SIGKILL for leftovers that have not finished. It is enough to remove a lock file.
+const LEFTOVER_STOP_TIME: Duration = Duration::from_secs(1);
+/// How long the leftovers of a failed service may take to finish. A filter needs that time to print the cause.
+const WAIT_AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// How often the lease's deadline is read. The shortest lease is renewed every half second.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -41,14 +47,15 @@ pub(crate) struct StopPolicy {
 /// What happens to the remaining processes when the first process exits by itself.
 ///
 /// Scripts often leave processes by accident. For example, Bash does not wait for the `gzip` in `tee >(gzip >file)`.
+/// Leftovers that have used up their time get SIGTERM, and are killed after [`LEFTOVER_STOP_TIME`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeftoverPolicy {
-    /// Kill the leftovers immediately.
+    /// Give the leftovers no time to finish.
     Kill,
     /// Give the leftovers this time to finish.
     Await(Duration),
-    /// Give the leftovers this time after exit code 0. Kill them immediately after a failure, so that failover is not
-    /// delayed.
+    /// Give the leftovers this time after exit code 0. After a failure they get at most [`WAIT_AFTER_FAILURE`], so that
+    /// failover is hardly delayed.
     AwaitAfterSuccess(Duration),
     /// Let the leftovers run until they exit, or until the command itself would have to stop.
     Keep,
@@ -121,6 +128,8 @@ pub(crate) enum CommandAction {
     ForwardKey(i32),
     /// Tell the guard to kill all processes.
     Kill,
+    /// Send SIGTERM to the leftovers, and log that they have not finished in time.
+    TerminateLeftovers,
     /// Tell the guard to kill all processes, and log the leftovers that have not finished in time.
     KillLeftovers,
     /// Take the terminal back from the leftovers, as a shell would, so that Ctrl-C can end the wait for them.
@@ -167,6 +176,10 @@ enum ExecutionPhase {
     AwaitingLeftovers {
         until: Duration,
     },
+    /// The leftovers have not finished, and have received SIGTERM. The outcome no longer changes.
+    TerminatingLeftovers {
+        kill_at: Duration,
+    },
     Stopping {
         /// When to send the stop signal, or `None` once the signal has been sent.
         signal_at: Option<Duration>,
@@ -211,11 +224,9 @@ impl CommandExecution {
     pub(crate) fn handle(&mut self, event: CommandEvent, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         let mut actions = vec![CommandAction::KillAt(lease.deadline)];
 
-        if let ExecutionPhase::AwaitingLeftovers { until } = self.phase {
-            let must_stop = matches!(event, CommandEvent::MustStop | CommandEvent::ForceKill);
-            if must_stop || !lease.is_valid || lease.signal.is_some() {
-                actions.extend(self.stop_leftovers(until, lease));
-            }
+        let is_stop_event = matches!(event, CommandEvent::MustStop | CommandEvent::ForceKill);
+        if is_stop_event || !lease.is_valid || lease.signal.is_some() {
+            actions.extend(self.stop_leftovers(lease));
         }
 
         let is_killing = matches!(self.phase, ExecutionPhase::Killing { .. });
@@ -245,6 +256,7 @@ impl CommandExecution {
         let timer = match self.phase {
             ExecutionPhase::Working => None,
             ExecutionPhase::AwaitingLeftovers { until } => Some(until),
+            ExecutionPhase::TerminatingLeftovers { kill_at } => Some(kill_at),
             ExecutionPhase::Stopping { signal_at, kill_at, .. } => signal_at.or(Some(kill_at)),
             ExecutionPhase::Killing { kill_guard_at } => kill_guard_at,
         };
@@ -284,14 +296,27 @@ impl CommandExecution {
         if is_lost { lease.deadline.saturating_sub(lease.now) } else { self.policy.timeout }
     }
 
-    /// Ends the wait for leftovers early. The command then counts as stopped, because their work may be incomplete.
-    fn stop_leftovers(&mut self, until: Duration, lease: &LeaseSnapshot) -> Option<CommandAction> {
+    /// Turns the wait for leftovers into a stop, which ends no later than the wait would have. Does nothing in other
+    /// phases.
+    fn stop_leftovers(&mut self, lease: &LeaseSnapshot) -> Option<CommandAction> {
+        let stop_ends_at = lease.now.saturating_add(self.time_to_stop(lease));
+        let until = match self.phase {
+            ExecutionPhase::AwaitingLeftovers { until } => until,
+            ExecutionPhase::TerminatingLeftovers { kill_at } => {
+                let kill_at = kill_at.min(stop_ends_at);
+                self.phase = ExecutionPhase::Stopping { signal_at: None, kill_at, was_valid: lease.is_valid };
+                return None;
+            }
+            ExecutionPhase::Working | ExecutionPhase::Stopping { .. } | ExecutionPhase::Killing { .. } => return None,
+        };
+
+        // A success no longer counts, because the work of the leftovers may be incomplete. A failure stays a failure.
         debug_assert!(matches!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(_))));
-        if let FirstProcessState::Ended(outcome) = &mut self.first {
-            *outcome = CommandOutcome::Stopped(outcome.code());
+        if self.first == FirstProcessState::Ended(CommandOutcome::Exited(0)) {
+            self.first = FirstProcessState::Ended(CommandOutcome::Stopped(0));
         }
 
-        let kill_at = until.min(lease.now.saturating_add(self.time_to_stop(lease)));
+        let kill_at = until.saturating_add(LEFTOVER_STOP_TIME).min(stop_ends_at);
         if kill_at <= lease.now && lease.is_valid {
             self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + GUARD_KILL_TIMEOUT) };
             return Some(CommandAction::KillLeftovers);
@@ -332,10 +357,10 @@ impl CommandExecution {
             LeftoverPolicy::Keep => return vec![CommandAction::Detach(code)],
             LeftoverPolicy::Await(time) => time,
             LeftoverPolicy::AwaitAfterSuccess(time) if code == 0 => time,
-            LeftoverPolicy::AwaitAfterSuccess(_) | LeftoverPolicy::Kill => {
-                // If the guard fails to kill the leftovers in time, this program kills them, as after any other stop.
-                self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + LEFTOVER_KILL_TIMEOUT) };
-                return vec![CommandAction::Kill, CommandAction::WarnOfBackground];
+            LeftoverPolicy::AwaitAfterSuccess(time) => time.min(WAIT_AFTER_FAILURE),
+            LeftoverPolicy::Kill => {
+                self.phase = ExecutionPhase::TerminatingLeftovers { kill_at: lease.now + LEFTOVER_STOP_TIME };
+                return vec![self.signal_action(SIGTERM), self.signal_action(SIGCONT), CommandAction::WarnOfBackground];
             }
         };
 
@@ -365,8 +390,14 @@ impl CommandExecution {
     fn due_actions(&mut self, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         match self.phase {
             ExecutionPhase::AwaitingLeftovers { until } if lease.now >= until => {
+                self.phase = ExecutionPhase::TerminatingLeftovers { kill_at: lease.now + LEFTOVER_STOP_TIME };
+                // The user's stop signal is not used, because a script's background processes ignore SIGINT and SIGQUIT.
+                vec![CommandAction::TerminateLeftovers, self.signal_action(SIGCONT)]
+            }
+            ExecutionPhase::TerminatingLeftovers { kill_at } if lease.now >= kill_at => {
+                // If the guard fails to kill the leftovers in time, this program kills them, as after any other stop.
                 self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + LEFTOVER_KILL_TIMEOUT) };
-                vec![CommandAction::KillLeftovers]
+                vec![CommandAction::Kill]
             }
             // If the lease is lost during a voluntary stop, `end_reason` keeps the voluntary reason. Another process
             // may then hold the lease already, so the command is killed.
@@ -399,6 +430,7 @@ impl CommandExecution {
             }
             ExecutionPhase::Working
             | ExecutionPhase::AwaitingLeftovers { .. }
+            | ExecutionPhase::TerminatingLeftovers { .. }
             | ExecutionPhase::Stopping { .. }
             | ExecutionPhase::Killing { .. } => Vec::new(),
         }
@@ -406,7 +438,10 @@ impl CommandExecution {
 
     fn kill(&mut self, lease: &LeaseSnapshot) -> Option<CommandAction> {
         match self.phase {
-            ExecutionPhase::Working | ExecutionPhase::AwaitingLeftovers { .. } | ExecutionPhase::Stopping { .. } => {
+            ExecutionPhase::Working
+            | ExecutionPhase::AwaitingLeftovers { .. }
+            | ExecutionPhase::TerminatingLeftovers { .. }
+            | ExecutionPhase::Stopping { .. } => {
                 self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + GUARD_KILL_TIMEOUT) };
                 Some(CommandAction::Kill)
             }

@@ -7,7 +7,8 @@ use fastrand::Rng;
 use signal_hook::consts::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::CommandAction::{
-    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, WarnOfBackground, WarnOfTimeout,
+    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, TerminateLeftovers,
+    WarnOfBackground, WarnOfTimeout,
 };
 use super::CommandEvent::{AllDead, ForceKill, MustStop, Timer};
 use super::CommandOutcome::{Exited, Stopped};
@@ -22,6 +23,8 @@ const HELD: LeaseSnapshot =
     LeaseSnapshot { now: ms(0), deadline: ms(3_000), is_valid: true, end_reason: None, signal: None };
 const STOP_FIRST: &[CommandAction] = &[Signal(SIGTERM), Signal(SIGCONT)];
 const STOP_LEFTOVERS: &[CommandAction] = &[SignalLeftovers(SIGTERM), SignalLeftovers(SIGCONT)];
+const END_UNFINISHED: &[CommandAction] = &[TerminateLeftovers, SignalLeftovers(SIGCONT)];
+const END_UNWANTED: &[CommandAction] = &[SignalLeftovers(SIGTERM), SignalLeftovers(SIGCONT), WarnOfBackground];
 const EXIT_WITH_LEFTOVERS: CommandEvent = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers: true };
 
 fn lost(reason: EndReason) -> LeaseSnapshot {
@@ -83,7 +86,7 @@ fn leftovers_get_stop_signal_and_remaining_time_only_during_stop() {
     );
     assert_steps(
         POLICY,
-        &[(0, HELD, EXIT_WITH_LEFTOVERS, &[Kill, WarnOfBackground]), (1, HELD, AllDead, &[Finish(Some(Exited(0)))])],
+        &[(0, HELD, EXIT_WITH_LEFTOVERS, END_UNWANTED), (1, HELD, AllDead, &[Finish(Some(Exited(0)))])],
     );
 }
 
@@ -96,14 +99,27 @@ fn leftovers_get_time_to_finish_unless_that_delays_failover() {
         &[
             (0, HELD, fails, &[TakeTerminal]),
             (999, HELD, Timer, &[]),
-            (1_000, HELD, Timer, &[KillLeftovers]),
-            (2_000, HELD, Timer, &[KillGuard]),
-            (2_001, HELD, AllDead, &[Finish(Some(Exited(1)))]),
+            (1_000, HELD, Timer, END_UNFINISHED),
+            (1_999, HELD, Timer, &[]),
+            (2_000, HELD, Timer, &[Kill]),
+            (3_000, HELD, Timer, &[KillGuard]),
+            (3_001, HELD, AllDead, &[Finish(Some(Exited(1)))]),
         ],
     );
 
     let of_run = || CommandExecution::new(POLICY, LeftoverPolicy::AwaitAfterSuccess(ms(1_000)));
-    assert_steps_of(of_run(), &[(0, HELD, fails, &[Kill, WarnOfBackground])]);
+    assert_steps_of(
+        of_run(),
+        &[(0, HELD, fails, &[TakeTerminal]), (499, HELD, Timer, &[]), (500, HELD, Timer, END_UNFINISHED)],
+    );
+    assert_steps_of(
+        of_run(),
+        &[
+            (0, HELD, fails, &[TakeTerminal]),
+            (9, HELD, MustStop, STOP_LEFTOVERS),
+            (10, HELD, AllDead, &[Finish(Some(Exited(1)))]),
+        ],
+    );
     for next in [
         (9, HELD, MustStop, STOP_LEFTOVERS),
         (9, HELD, ForceKill, &[Kill]),
@@ -117,14 +133,66 @@ fn leftovers_get_time_to_finish_unless_that_delays_failover() {
 }
 
 #[test]
+fn command_without_leftovers_finishes_without_a_wait() {
+    use LeftoverPolicy::{Await, AwaitAfterSuccess, Keep};
+    for leftovers in [LeftoverPolicy::Kill, Await(ms(1_000)), AwaitAfterSuccess(ms(1_000)), Keep] {
+        for code in [0, 1] {
+            let exits = CommandEvent::Exited { code, is_by_signal: false, has_leftovers: false };
+            assert_steps_of(
+                CommandExecution::new(POLICY, leftovers),
+                &[(0, HELD, exits, &[]), (0, HELD, AllDead, &[Finish(Some(Exited(code)))])],
+            );
+        }
+    }
+}
+
+#[test]
+fn time_after_sigterm_ends_with_the_lease_and_changes_no_outcome() {
+    for (policy, lease, event, expected) in [
+        (POLICY, HELD, MustStop, &[][..]),
+        (POLICY, HELD, ForceKill, &[Kill]),
+        (POLICY, lost(TakenOver), Timer, &[Kill]),
+        (POLICY, LeaseSnapshot { deadline: ms(9), ..lost(Deadline) }, Timer, &[Kill]),
+        (StopPolicy::default(), HELD, MustStop, &[Kill, WarnOfTimeout]),
+    ] {
+        assert_steps(
+            policy,
+            &[
+                (0, HELD, EXIT_WITH_LEFTOVERS, END_UNWANTED),
+                (9, lease, event, expected),
+                (10, lease, AllDead, &[Finish(Some(Exited(0)))]),
+            ],
+        );
+    }
+}
+
+#[test]
+fn stop_at_the_end_of_the_wait_leaves_time_after_its_signal() {
+    let of_lock = |policy| CommandExecution::new(policy, LeftoverPolicy::Await(ms(1_000)));
+    let exits = (0, HELD, EXIT_WITH_LEFTOVERS, &[TakeTerminal][..]);
+    assert_steps_of(
+        of_lock(StopPolicy { timeout: ms(5_000), ..POLICY }),
+        &[
+            exits,
+            (999, HELD, MustStop, STOP_LEFTOVERS),
+            (1_999, HELD, Timer, &[]),
+            (2_000, HELD, Timer, &[Kill, WarnOfTimeout]),
+        ],
+    );
+    // A hook has no time to stop.
+    assert_steps_of(of_lock(StopPolicy::default()), &[exits, (999, HELD, MustStop, &[KillLeftovers])]);
+}
+
+#[test]
 fn guard_is_killed_if_it_fails_to_kill_leftovers() {
     assert_steps(
         POLICY,
         &[
-            (0, HELD, EXIT_WITH_LEFTOVERS, &[Kill, WarnOfBackground]),
-            (999, HELD, Timer, &[]),
-            (1_000, HELD, Timer, &[KillGuard]),
-            (1_001, HELD, AllDead, &[Finish(Some(Exited(0)))]),
+            (0, HELD, EXIT_WITH_LEFTOVERS, END_UNWANTED),
+            (1_000, HELD, Timer, &[Kill]),
+            (1_999, HELD, Timer, &[]),
+            (2_000, HELD, Timer, &[KillGuard]),
+            (2_001, HELD, AllDead, &[Finish(Some(Exited(0)))]),
         ],
     );
 }
@@ -228,18 +296,24 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
                     return outcome.unwrap();
                 }
                 Signal(_) | SignalLeftovers(_) => {
-                    assert!(now >= stop_at, "{action:?} is sent too early");
+                    assert!(now >= stop_at.min(work_ends_at), "{action:?} is sent too early");
                     assert!(!done.contains(&action), "{action:?} is sent twice");
                 }
                 Kill if snapshot.is_valid && exit_at >= stop_at => {
                     assert_eq!(now, stop_at + timeout, "the time to stop was cut");
                     assert!(done.contains(&if exit_at < now { SignalLeftovers(SIGTERM) } else { Signal(SIGTERM) }));
                 }
-                KillLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
+                Kill if snapshot.is_valid => {
+                    let was_warned = done.contains(&TerminateLeftovers) || done.contains(&SignalLeftovers(SIGTERM));
+                    assert!(was_warned, "leftovers are killed without SIGTERM");
+                    assert!(now >= (work_ends_at + ms(1_000)).min(stop_at + timeout), "the time after SIGTERM was cut");
+                }
+                TerminateLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
+                KillLeftovers => panic!("leftovers are killed without SIGTERM"),
                 _ => {}
             }
 
-            let kills_all = action == KillGuard || matches!(action, Kill | KillLeftovers) && !is_guard_stuck;
+            let kills_all = action == KillGuard || action == Kill && !is_guard_stuck;
             if kills_all {
                 events = vec![(now, AllDead)];
             }
