@@ -22,4 +22,4 @@ pub(crate) use kill_rounds::SurvivorState;
 pub(crate) use kill_rounds::{KillRounds, ProcessSource};
 pub(crate) use prespawn::{PrespawnPlanner, PrespawnStep};
 pub(crate) use restart_policy::{AfterTerm, OnSuccess, Restart, RestartLimit, RestartPolicy, TermEnd, exit_of_lock};
-pub(crate) use stop_requests::{CtrlCTarget, SignalSender, StopRequests};
+pub(crate) use stop_requests::{CTRL_Z_WINDOW, CtrlCTarget, SignalSender, StopRequests, SuspendAnswer};

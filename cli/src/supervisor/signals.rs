@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::clock::boot_time;
-use super::decide::{CommandEvent, CtrlCTarget, SignalSender, StopRequests};
+use super::decide::{CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SignalSender, StopRequests, SuspendAnswer};
 use crate::output::report_in_background;
 
 /// The signal mask with which this process was started.
@@ -94,6 +94,8 @@ pub(crate) struct StopSignals {
     has_pending: Arc<AtomicBool>,
     forwarded: Vec<i32>,
     blocked_for_command: Vec<i32>,
+    /// Whether this program was started to ignore SIGTSTP.
+    ignores_ctrl_z: bool,
 }
 
 impl StopSignals {
@@ -130,19 +132,22 @@ impl StopSignals {
         let mut forwarded = FORWARDED.to_vec();
         forwarded.retain(|signal| !is_ignored(signal) && !stops.contains(signal));
 
+        let ignores_ctrl_z = is_ignored(&SIGTSTP);
+        let mut stored = stops;
+        if !ignores_ctrl_z {
+            stored.push(SIGTSTP);
+        }
+
         // A signal's handlers run in the order of their registration: store the signal, set the flag, wake the task.
         let pending = SignalsInfo::<WithRawSiginfo>::new(std::iter::empty::<i32>())?;
         let has_pending = Arc::default();
-        for &signal in &stops {
+        for &signal in &stored {
             // A failure is tolerated, because an emulator may reserve a real-time signal for itself.
             if pending.add_signal(signal).is_ok() {
                 signal_hook::flag::register(signal, Arc::clone(&has_pending))?;
             }
         }
-        let mut handled = [stops, forwarded.clone()].concat();
-        if !is_ignored(&SIGTSTP) {
-            handled.push(SIGTSTP);
-        }
+        let handled = [stored, forwarded.clone()].concat();
 
         let listener = Self {
             requests: watch::Sender::new(StopRequests::new(ctrl_c_target)),
@@ -150,6 +155,7 @@ impl StopSignals {
             has_pending,
             forwarded,
             blocked_for_command: Vec::new(),
+            ignores_ctrl_z,
         };
         tokio::spawn(listener.clone().handle(stream_of(handled.into_iter()), has_terminal()));
         #[cfg(target_os = "linux")]
@@ -170,8 +176,6 @@ impl StopSignals {
             let is_hangup = signal == SIGHUP && had_terminal && !has_terminal();
             if is_hangup && self.signal().is_none() {
                 self.receive(signal, SignalSender::Process);
-            } else if signal == SIGTSTP {
-                refuse_to_suspend();
             }
         }
     }
@@ -204,7 +208,31 @@ impl StopSignals {
     }
 
     fn receive(&self, signal: i32, sender: SignalSender) {
-        self.requests.send_modify(|requests| requests.receive(signal, sender, boot_time()));
+        if signal == SIGTSTP {
+            self.refuse_to_suspend(sender);
+        } else {
+            self.requests.send_modify(|requests| requests.receive(signal, sender, boot_time()));
+        }
+    }
+
+    /// Undoes Ctrl-Z. A suspended command would do no work while its lease is renewed, so no other process could take
+    /// over.
+    fn refuse_to_suspend(&self, sender: SignalSender) {
+        const REFUSAL: &str = "can't be suspended, because it may hold a lease.";
+
+        let mut answer = SuspendAnswer::PressCtrlC;
+        self.requests.send_modify(|requests| answer = requests.receive_suspend(sender, boot_time()));
+        report_in_background(match answer {
+            SuspendAnswer::PressCtrlC => format!("{REFUSAL} Press Ctrl-C to end it."),
+            SuspendAnswer::RepeatCtrlZ => format!(
+                "{REFUSAL} If Ctrl-C does not end the command, press Ctrl-Z again within {} s to stop it.",
+                CTRL_Z_WINDOW.as_secs()
+            ),
+            SuspendAnswer::Stopping => "stopping the command. Press Ctrl-C to kill it.".to_owned(),
+        });
+
+        // Resume the command and the other processes of this group, which the terminal may have suspended.
+        signal_own_group(Signal::CONT);
     }
 
     /// Moves the signals that the handler has stored to `requests`. Readers call this too, and not only the listener's
@@ -225,6 +253,8 @@ impl StopSignals {
         self.read_pending();
         match event {
             CommandEvent::Started { .. } => self.requests.send_modify(StopRequests::command_started),
+            CommandEvent::Key(SIGTSTP) if self.ignores_ctrl_z => {}
+            CommandEvent::Key(SIGTSTP) => self.refuse_to_suspend(SignalSender::Keyboard),
             CommandEvent::Key(signal) => {
                 self.receive(signal, SignalSender::Keyboard);
                 // Send the signal to this program's process group, because a calling script must see the key too. This
@@ -304,7 +334,7 @@ impl StopSignals {
 }
 
 pub(super) fn sender_of(info: &libc::siginfo_t) -> SignalSender {
-    let is_keyboard_signal = matches!(info.si_signo, SIGINT | SIGQUIT);
+    let is_keyboard_signal = matches!(info.si_signo, SIGINT | SIGQUIT | SIGTSTP);
     if is_keyboard_signal && is_from_terminal(info) { SignalSender::Keyboard } else { SignalSender::Process }
 }
 
@@ -331,13 +361,6 @@ fn stream_of(numbers: impl Iterator<Item = i32>) -> BoxStream<'static, i32> {
         Some(stream::poll_fn(move |context| signal.poll_recv(context)).map(move |()| number))
     });
     stream::select_all(streams).boxed()
-}
-
-/// Undoes Ctrl-Z. A suspended command would do no work while its lease is renewed, so no other process could take over.
-fn refuse_to_suspend() {
-    report_in_background("can't be suspended, because it may hold a lease. Press Ctrl-C to end it.");
-    // Resume the command and the other processes of this group, which the terminal may have suspended.
-    signal_own_group(Signal::CONT);
 }
 
 fn signal_own_group(signal: Signal) {

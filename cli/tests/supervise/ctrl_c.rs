@@ -1,4 +1,4 @@
-//! Ctrl-C at a terminal, and what the calling shell does next.
+//! Ctrl-C and Ctrl-Z at a terminal, and what the calling shell does next.
 
 #![cfg(target_os = "linux")]
 
@@ -6,6 +6,7 @@ use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 const CTRL_C: &str = "\x03";
+const CTRL_Z: &str = "\x1a";
 /// The pause lets the guard report the start.
 const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
 
@@ -105,4 +106,41 @@ fn sigint_of_a_process_stops_the_command_also_at_a_terminal() {
         shell.finish();
         assert_eq!(place.lines("log"), ["ready", "next 130"]);
     });
+}
+
+/// With its input redirected, the command does not get the terminal from the portable guard.
+#[test]
+fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
+    let job = format!("trap 'echo >> keys' INT; trap 'echo stopped >> log; exit 0' TERM; {WORK}");
+    for verb in ["lock k 2> errors", "lock k 2> errors < /dev/null"] {
+        let place = Place::new();
+        place.write("job", &job);
+        let mut shell = Bash::start(&place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
+        place.wait_for_line("log", "ready");
+        shell.type_keys(CTRL_C);
+        place.wait_for_line("keys", "");
+
+        shell.type_keys(CTRL_Z);
+        place.wait_for_line("errors", "Ctrl-Z again");
+        assert_eq!(place.lines("log"), ["ready"], "{verb}");
+
+        shell.type_keys(CTRL_Z);
+        shell.finish();
+        assert_eq!(place.lines("log"), ["ready", "stopped", "next 143"], "{verb}");
+        assert_eq!(place.state("k"), "released");
+    }
+}
+
+/// An editor sends this signal to its own group when it is asked to suspend itself.
+#[test]
+fn sigtstp_of_a_process_stops_nothing() {
+    let job = format!("for round in 1 2 3; do sleep 0.2; kill -TSTP 0; done; {WORK}");
+    let place = Place::new();
+    place.write("job", &job);
+    let mut shell = Bash::start(&place, Caller::Prompt, "$E lock k -- sh job; echo next $? >> log");
+    place.wait_for_line("log", "ready");
+
+    place.write("finish", "");
+    shell.finish();
+    assert_eq!(place.lines("log"), ["ready", "next 0"]);
 }

@@ -1,19 +1,21 @@
 //! Classifies each SIGTERM, SIGINT or SIGQUIT as a request to stop this program, as an *echo* (a duplicate of an
-//! earlier signal), or as a key press that the command handles itself.
+//! earlier signal), or as a key press that the command handles itself. Also decides what Ctrl-Z does.
 
 use std::time::Duration;
 
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::exit;
 
 /// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A
 /// signal that a process sends within this time after the first signal counts as such an echo.
 const ECHO_WINDOW: Duration = Duration::from_millis(400);
+/// Ctrl-Z stops a command that handles Ctrl-C itself if the key is typed twice within this time.
+pub(crate) const CTRL_Z_WINDOW: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignalSender {
-    /// The user has typed Ctrl-C or `Ctrl-\`.
+    /// The user has typed Ctrl-C, `Ctrl-\` or Ctrl-Z.
     Keyboard,
     Process,
 }
@@ -26,6 +28,17 @@ pub(crate) enum CtrlCTarget {
     Program,
     /// The command decides what the keys mean. For example, psql only cancels its query.
     Command,
+}
+
+/// What this program tells the user after SIGTSTP. It is never suspended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SuspendAnswer {
+    /// Ctrl-C ends this program.
+    PressCtrlC,
+    /// The command may survive Ctrl-C, but a repeated Ctrl-Z stops it.
+    RepeatCtrlZ,
+    /// Ctrl-Z was repeated, which counts as SIGTERM.
+    Stopping,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +61,8 @@ pub(crate) struct StopRequests {
     key_to_forward: Option<i32>,
     /// Ctrl-C was typed, and the command has not handled it by exiting with a status of its own choice.
     is_interrupted: bool,
+    /// When Ctrl-Z was last typed while the command handled the other keys.
+    ctrl_z_at: Option<Duration>,
 }
 
 impl StopRequests {
@@ -67,12 +82,34 @@ impl StopRequests {
         let received = ReceivedSignal { signal, at: now };
         if self.first.is_some() {
             self.has_second = true;
-        } else if is_key && self.is_command_running && self.ctrl_c_target == CtrlCTarget::Command {
+        } else if is_key && self.leaves_keys_to_command() {
             self.key_for_command = Some(received);
             self.key_to_forward = Some(signal);
         } else {
             self.first = Some(received);
         }
+    }
+
+    /// Handles SIGTSTP. Only typed keys count, because an editor that suspends itself sends that signal to its group.
+    pub(crate) fn receive_suspend(&mut self, sender: SignalSender, now: Duration) -> SuspendAnswer {
+        if !self.leaves_keys_to_command() {
+            return SuspendAnswer::PressCtrlC;
+        }
+        if sender == SignalSender::Process {
+            return SuspendAnswer::RepeatCtrlZ;
+        }
+
+        let is_repeated = self.ctrl_z_at.is_some_and(|at| now <= at + CTRL_Z_WINDOW);
+        self.ctrl_z_at = Some(now);
+        if !is_repeated {
+            return SuspendAnswer::RepeatCtrlZ;
+        }
+        self.first = Some(ReceivedSignal { signal: SIGTERM, at: now });
+        SuspendAnswer::Stopping
+    }
+
+    fn leaves_keys_to_command(&self) -> bool {
+        self.ctrl_c_target == CtrlCTarget::Command && self.is_command_running && self.first.is_none()
     }
 
     fn is_echo(&self, signal: i32, now: Duration) -> bool {
@@ -138,7 +175,7 @@ impl StopRequests {
 
 #[cfg(test)]
 mod tests {
-    use signal_hook::consts::{SIGQUIT, SIGTERM};
+    use signal_hook::consts::SIGQUIT;
 
     use super::SignalSender::{Keyboard, Process};
     use super::*;
@@ -177,6 +214,37 @@ mod tests {
             let requests = after_signals(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0), next]);
             assert_eq!(requests.first(), request, "{next:?}");
             assert!(!requests.has_second(), "{next:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_ctrl_z_that_is_typed_twice_in_five_seconds_stops_the_command_of_lock() {
+        for gap in (0..10_000).step_by(100) {
+            for senders in [[Keyboard, Keyboard], [Keyboard, Process], [Process, Keyboard], [Process, Process]] {
+                let mut requests = after_signals(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0)]);
+                assert_eq!(requests.receive_suspend(senders[0], Duration::ZERO), SuspendAnswer::RepeatCtrlZ);
+                let answer = requests.receive_suspend(senders[1], Duration::from_millis(gap));
+
+                let stops = gap <= 5_000 && senders == [Keyboard, Keyboard];
+                assert_eq!(answer == SuspendAnswer::Stopping, stops, "{gap} {senders:?}");
+                assert_eq!(requests.first(), stops.then_some(SIGTERM), "{gap} {senders:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn ctrl_z_has_no_effect_where_ctrl_c_ends_the_program() {
+        let of_run = after_signals(CtrlCTarget::Program, &[]);
+        let waiting = StopRequests::new(CtrlCTarget::Command);
+        let stopping = after_signals(CtrlCTarget::Command, &[(SIGTERM, Process, 0)]);
+
+        for mut requests in [of_run, waiting, stopping] {
+            let first = requests.first();
+            for second in 1..4 {
+                assert_eq!(requests.receive_suspend(Keyboard, Duration::from_secs(second)), SuspendAnswer::PressCtrlC);
+            }
+            assert_eq!(requests.first(), first);
+            assert!(!requests.has_second());
         }
     }
 

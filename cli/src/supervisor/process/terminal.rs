@@ -2,8 +2,8 @@
 //!
 //! The command needs its own process group, so that the guard can kill it atomically. That group becomes the terminal's
 //! foreground group, so the terminal's signals no longer reach the supervisor. A helper process therefore leads the
-//! group, and forwards those signals to the supervisor's group. It reports Ctrl-C and `Ctrl-\` through the guard
-//! instead, so that the supervisor can tell typed keys from signals that a process has sent.
+//! group, and forwards those signals to the supervisor's group. It reports Ctrl-C, `Ctrl-\` and Ctrl-Z through the
+//! guard instead, so that the supervisor can tell typed keys from signals that a process has sent.
 
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Read, Write};
@@ -125,7 +125,7 @@ pub(super) fn take_terminal_from(group: Pid) {
     }
 }
 
-/// The pipe on which a group's leader reports Ctrl-C and `Ctrl-\`. Each byte is the number of a signal.
+/// The pipe on which a group's leader reports the keys that send signals. Each byte is the number of a signal.
 #[derive(Debug, Default)]
 pub(super) struct KeySignalPipe(Option<ChildStdout>);
 
