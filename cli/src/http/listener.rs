@@ -7,6 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use rustix::io::Errno;
 use rustix::process::Pid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
@@ -140,25 +141,42 @@ impl Listener {
         Ok(ListenAddress::Tcp(address).to_string())
     }
 
+    /// Waits for the next client that may connect. An error concerns the listener, and never a single client.
     pub(super) async fn accept(&self) -> io::Result<(Box<dyn PeerStream>, Peer)> {
+        loop {
+            match self.accept_one().await {
+                Ok(Some(client)) => return Ok(client),
+                Ok(None) => {}
+                // The client has gone while it waited to be accepted.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns `None` if the client may not connect, or has gone. On Darwin, the options of its socket then fail.
+    async fn accept_one(&self) -> io::Result<Option<(Box<dyn PeerStream>, Peer)>> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 // Disable Nagle's algorithm, because server-sent events are small and must arrive immediately.
-                stream.set_nodelay(true)?;
-                Ok((Box::new(stream), Peer::Network))
+                if stream.set_nodelay(true).is_err() {
+                    return Ok(None);
+                }
+                Ok(Some((Box::new(stream), Peer::Network)))
             }
-            Self::Unix(listener, _) | Self::Private(listener, _) => loop {
+            Self::Unix(listener, _) | Self::Private(listener, _) => {
                 let (stream, _) = listener.accept().await?;
-                let credentials = stream.peer_cred()?;
+                let Ok(credentials) = stream.peer_cred() else { return Ok(None) };
                 let is_same_user = credentials.uid() == rustix::process::geteuid().as_raw();
                 let process = credentials.pid().and_then(Pid::from_raw);
 
                 let allows_other_users = matches!(self, Self::Unix(..));
-                if is_same_user || allows_other_users {
-                    return Ok((Box::new(stream), Peer::Local { is_same_user, process }));
+                if !is_same_user && !allows_other_users {
+                    return Ok(None);
                 }
-            },
+                Ok(Some((Box::new(stream), Peer::Local { is_same_user, process })))
+            }
         }
     }
 }
@@ -186,6 +204,8 @@ async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     match UnixStream::connect(path).await {
         Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there")),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => remove_socket(path),
+        // For a file that is no socket, Darwin has this error in place of a refusal.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTSOCK) => remove_socket(path),
         // Usually the file does not exist. The caller's `bind` reports any other problem with the path.
         Err(_) => Ok(()),
     }

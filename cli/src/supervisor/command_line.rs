@@ -25,7 +25,7 @@ pub(crate) struct CommandLine {
     pub(crate) words: Vec<OsString>,
     /// Additional environment variables. If a name occurs twice, the later value wins.
     pub(crate) variables: Vec<(OsString, OsString)>,
-    /// The command's stdin, unless it inherits this program's. At most 4,096 bytes, so that the input fits into a pipe.
+    /// The command's stdin, unless it inherits this program's.
     pub(crate) input: Vec<u8>,
     /// Lets the command gain privileges, as `sudo` does. Such a process may not be killable.
     pub(crate) allow_new_privileges: bool,

@@ -247,7 +247,7 @@ impl Supervisor {
         Self { background: Some(background), leftovers: LeftoverPolicy::Keep, ..self }
     }
 
-    /// Sets the command's stdin, which may have up to 4,096 bytes.
+    /// Sets the command's stdin.
     pub(super) fn with_input(mut self, input: Vec<u8>) -> Self {
         self.command.input = input;
         self

@@ -89,7 +89,7 @@ impl Hook {
         Ok(())
     }
 
-    /// Runs the hook whether or not this process leads, with extra variables and up to 4,096 bytes on stdin.
+    /// Runs the hook whether or not this process leads, with extra variables and with `input` on stdin.
     pub(crate) async fn run_with_input(&self, variables: Vec<(&str, String)>, input: String) -> anyhow::Result<()> {
         let supervisor = self.supervisor.clone().with_variables(variables).with_input(input.into_bytes());
         Self { supervisor, ..*self }.run_without_lease(None).await

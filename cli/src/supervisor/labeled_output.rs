@@ -38,7 +38,7 @@ pub(crate) enum OutputLabel {
     Raw,
 }
 
-/// Keeps the last lines of a command's stdout and stderr. The lines fit into a pipe, so they can be a hook's input.
+/// Keeps the last lines of a command's stdout and stderr, up to 4,096 bytes, as the input of a hook.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OutputTail(Arc<std::sync::Mutex<Vec<u8>>>);
 
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tail_has_the_last_lines_and_fits_into_a_pipe() {
+    fn tail_has_the_last_lines_and_a_limited_size() {
         let tail = OutputTail::default();
         for number in 1..=5_000 {
             tail.add(&[number.to_string().as_bytes(), b"\n"]);

@@ -14,11 +14,12 @@ use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf, pipe};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::fallback_cleanup::FallbackCleanup;
@@ -66,6 +67,8 @@ pub(crate) struct ProcessTree {
     liveness_token: Option<TaskTrackerToken>,
     /// The pipe to a parked shim, on which [`start_parked`](Self::start_parked) sends the start message.
     start_pipe: Option<PipeWriter>,
+    /// The task that writes the command's input.
+    _input_writer: Option<AbortOnDropHandle<()>>,
     /// Children that the supervisor had before the guard started, such as those of a shell that has `exec`ed it.
     earlier_children: BTreeSet<i32>,
     /// The thread that runs the [`FallbackCleanup`]. It is stored so that [`next`](Self::next) is cancel safe.
@@ -122,13 +125,15 @@ impl ProcessTree {
             registration.mark_started();
         }
 
-        let start_pipe = if command.is_parked {
-            stdin_writer
-        } else {
+        let mut start_pipe = None;
+        let mut input_writer = None;
+        match stdin_writer {
+            Some(pipe) if command.is_parked => start_pipe = Some(pipe),
+            Some(pipe) if !command.input.is_empty() => input_writer = Some(write_input(pipe, command.input.clone())?),
             // Close the pipe now, so that the command sees the end of its input.
-            drop(stdin_writer);
-            None
-        };
+            pipe => drop(pipe),
+        }
+
         let (reader, socket) = stream.into_split();
         let mut tree = Self {
             guard: Arc::new(guard),
@@ -140,6 +145,7 @@ impl ProcessTree {
             kill_at: watch::Sender::new(Duration::MAX),
             liveness_token: None,
             start_pipe,
+            _input_writer: input_writer,
             earlier_children,
             cleanup: None,
             guard_exit_deadline: None,
@@ -355,9 +361,19 @@ fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWrite
     }
 
     // Even an empty input is a pipe, since there may be no /dev/null.
-    let (stdin, mut writer) = std::io::pipe()?;
-    writer.write_all(&command.input)?;
+    let (stdin, writer) = std::io::pipe()?;
     Ok((stdin.into(), Some(writer)))
+}
+
+/// Starts a task that writes `input` and then closes the pipe. A direct write could block the supervisor, because a
+/// pipe may hold as little as 512 bytes.
+fn write_input(pipe: PipeWriter, input: Vec<u8>) -> std::io::Result<AbortOnDropHandle<()>> {
+    let mut pipe = pipe::Sender::from_owned_fd(pipe.into())?;
+    let task = tokio::spawn(async move {
+        // An error is ignored, because the command need not read its input.
+        _ = pipe.write_all(&input).await;
+    });
+    Ok(AbortOnDropHandle::new(task))
 }
 
 /// Starts the guard, and returns the socket to it.
