@@ -3,6 +3,7 @@
 
 mod execution;
 mod handoff_timer;
+mod hangup;
 mod health_state;
 mod kill_rounds;
 mod prespawn;
@@ -16,6 +17,7 @@ pub(crate) use execution::{
     StopPolicy,
 };
 pub(crate) use handoff_timer::HandoffTimer;
+pub(crate) use hangup::SighupMeaning;
 pub(crate) use health_state::HealthState;
 pub(crate) use kill_rounds::SurvivorState;
 #[cfg(target_os = "linux")]

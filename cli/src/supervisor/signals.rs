@@ -2,8 +2,11 @@
 //!
 //! This program may be PID 1 of a container. The kernel drops each signal that PID 1 neither handles nor blocks.
 
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use nix::libc::{self, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGTSTP, SIGURG, SIGUSR1, SIGUSR2};
@@ -15,7 +18,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::clock::boot_time;
-use super::decide::{CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SignalSender, StopRequests, SuspendAnswer};
+use super::decide::{
+    CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SighupMeaning, SignalSender, StopRequests, SuspendAnswer,
+};
 use crate::output::report_in_background;
 
 /// The signal mask with which this process was started.
@@ -157,7 +162,10 @@ impl StopSignals {
             blocked_for_command: Vec::new(),
             ignores_ctrl_z,
         };
-        tokio::spawn(listener.clone().handle(stream_of(handled.into_iter()), has_terminal()));
+        tokio::spawn(listener.clone().read_on_arrival(stream_of(handled.into_iter())));
+        if listener.forwarded.contains(&SIGHUP) && has_terminal() {
+            tokio::spawn(listener.clone().stop_at_hangup(signal(SignalKind::hangup())?));
+        }
         #[cfg(target_os = "linux")]
         listener.receive_ignored(&ignored_stops)?;
         LISTENER.get_or_init(|| listener.clone());
@@ -168,15 +176,32 @@ impl StopSignals {
         Ok(listener)
     }
 
-    async fn handle(self, mut signals: BoxStream<'static, i32>, had_terminal: bool) {
-        while let Some(signal) = signals.next().await {
+    async fn read_on_arrival(self, mut signals: BoxStream<'static, i32>) {
+        while signals.next().await.is_some() {
             self.read_pending();
+        }
+    }
 
-            // A hangup never counts as a second request, because the kernel and the shell may both send SIGHUP.
-            let is_hangup = signal == SIGHUP && had_terminal && !has_terminal();
-            if is_hangup && self.signal().is_none() {
-                self.receive(signal, SignalSender::Process);
+    /// Requests a stop if the terminal is closed before a SIGHUP, or shortly after it.
+    async fn stop_at_hangup(self, mut sighups: tokio::signal::unix::Signal) {
+        sighups.recv().await;
+        let mut signalled_at = boot_time();
+
+        loop {
+            let elapsed = boot_time().saturating_sub(signalled_at);
+            let pause = match SighupMeaning::after_probe(elapsed, is_terminal_closed()) {
+                SighupMeaning::Hangup => break,
+                SighupMeaning::Reload => Duration::MAX,
+                SighupMeaning::Undecided(pause) => pause,
+            };
+            if tokio::time::timeout(pause, sighups.recv()).await.is_ok() {
+                signalled_at = boot_time();
             }
+        }
+
+        // A hangup never counts as a second request, so the command keeps its time to stop.
+        if self.signal().is_none() {
+            self.receive(SIGHUP, SignalSender::Process);
         }
     }
 
@@ -372,6 +397,16 @@ fn signal_own_group(signal: Signal) {
 /// Whether this process has a controlling terminal. Testing stdin would not do, because stdin may be redirected.
 fn has_terminal() -> bool {
     std::fs::File::open("/dev/tty").is_ok()
+}
+
+/// Whether the controlling terminal has been closed. Darwin can still open it then, so an empty write tests it too.
+fn is_terminal_closed() -> bool {
+    // Without O_NONBLOCK, the write would wait behind other output after Ctrl-S.
+    let terminal = std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open("/dev/tty");
+    let written = terminal.and_then(|mut terminal| terminal.write(&[]));
+
+    // Other errors, such as a lack of file descriptors, say nothing about the terminal.
+    written.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENXIO | libc::EIO)))
 }
 
 /// The bit mask of the signals that this program was started to ignore, for example by `nohup`. The command ignores

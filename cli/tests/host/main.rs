@@ -1,7 +1,7 @@
 //! The command line on a real host: as PID 1, with other users, mounts, terminals and real programs, and under chaos.
 //! `cargo test` leaves it out: `cargo test --test host`.
 //!
-//! It needs user namespaces, bash, a static busybox, make, nginx, npm, python3, strace and util-linux.
+//! It needs user namespaces, bash, a static busybox, cc, make, nginx, npm, python3, strace and util-linux.
 //! The tests that need root are ignored; `-- --include-ignored` runs them too.
 
 #![cfg(target_os = "linux")]
@@ -11,7 +11,9 @@ mod chaos;
 mod container;
 mod cron;
 mod cron_chaos;
+mod darwin;
 mod differential;
+mod hangup;
 mod limits;
 mod mounts;
 mod portable_guard;
