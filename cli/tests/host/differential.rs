@@ -4,12 +4,14 @@ mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use dynamo_elector_rig::cli::{Bash, Caller, Place};
 use scripts::{DIFFERENT, SAME, Script};
 
-const LOCK: &str = "$E lock k --";
 const THREADS: usize = 4;
+/// The time between two control keys. Without it, the kernel would merge their signals.
+const KEY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// All that the user of a script can see.
 #[derive(Debug, PartialEq)]
@@ -29,7 +31,12 @@ fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
     let mut shell = Bash::start(&place, caller, &format!("ulimit -c 0; {line}; exit"));
     if !script.keys.is_empty() {
         place.wait_for_line("ready", "");
-        shell.type_keys(script.keys);
+        for (index, keys) in script.keys.split_inclusive(char::is_control).enumerate() {
+            if index > 0 {
+                std::thread::sleep(KEY_INTERVAL);
+            }
+            shell.type_keys(keys);
+        }
         place.write("typed", "");
     }
     let (status, output) = shell.finish();
@@ -57,15 +64,18 @@ fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
     let mut failures = Vec::new();
     for &caller in script.callers {
         let reference = observe(script, caller, script.reference);
-        let locked = observe(script, caller, LOCK);
+        for guard in script.guards {
+            let lock = format!("$E lock k {guard} {} --", script.options);
+            let locked = observe(script, caller, &lock);
 
-        let is_as_listed = match difference {
-            Some(text) => locked.shows(text) && !reference.shows(text),
-            None => locked == reference,
-        };
-        if !is_as_listed || !reference.shows(script.shows) {
-            let Script { call, job, .. } = script;
-            failures.push(format!("{caller:?}: {call}: {job}\n  reference: {reference:?}\n  lock:      {locked:?}"));
+            let is_as_listed = match difference {
+                Some(text) => locked.shows(text) && !reference.shows(text),
+                None => locked == reference,
+            };
+            if !is_as_listed || !reference.shows(script.shows) {
+                let Script { call, job, .. } = script;
+                failures.push(format!("{caller:?}: {call}: {job}\n  reference: {reference:?}\n  {lock}: {locked:?}"));
+            }
         }
     }
     failures
@@ -110,7 +120,7 @@ fn hundred_archives_and_logs_are_whole() {
     assert_no_failures(&[(); 100], |()| {
         let place = Place::new();
         place.write("job", job);
-        let line = format!("{LOCK} bash job; echo $?; {check}");
+        let line = format!("$E lock k -- bash job; echo $?; {check}");
         let (_, output) = Bash::start(&place, Caller::ScriptWithoutTerminal, &line).finish();
         if output == "0\narchive\nlast line\n" { Vec::new() } else { vec![format!("{output:?}")] }
     });

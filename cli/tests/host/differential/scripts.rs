@@ -17,11 +17,15 @@ pub(super) struct Script {
     /// What is typed when the file `ready` has a line. Then the file `typed` appears.
     pub(super) keys: &'static str,
     pub(super) callers: &'static [Caller],
+    /// The options of `lock`.
+    pub(super) options: &'static str,
+    /// For each guard that is compared, the option that chooses it.
+    pub(super) guards: &'static [&'static str],
 }
 
 const fn call(call: &'static str, shows: &'static str) -> Script {
     let callers = &[ScriptWithoutTerminal, ScriptAtTerminal, Prompt];
-    Script { call, job: "", shows, reference: "env", keys: "", callers }
+    Script { call, job: "", shows, reference: "env", keys: "", callers, options: "", guards: &[""] }
 }
 
 const fn job(job: &'static str, shows: &'static str) -> Script {
@@ -44,6 +48,14 @@ impl Script {
     const fn only(self, callers: &'static [Caller]) -> Self {
         Self { callers, ..self }
     }
+
+    const fn with_options(self, options: &'static str) -> Self {
+        Self { options, ..self }
+    }
+
+    const fn with_both_guards(self) -> Self {
+        Self { guards: &["", "--portable-guard"], ..self }
+    }
 }
 
 /// Prints the blocked and the ignored signals up to 28. The C library keeps some higher ones for itself.
@@ -61,6 +73,13 @@ try:
 except KeyboardInterrupt:
     time.sleep(3)
     print('saved')";
+/// Runs the job in a process group that the command creates. The file `pid` has the id of the wrapper. A full stop is
+/// written when the job has ended.
+const UNDER_TIMEOUT: &str =
+    r#"sh -c 'echo $$ > pid; exec "$@"' sh WRAP timeout 60 bash job; flock lockfile echo . >> work.out"#;
+/// Leaves a daemon that removes its lock file after SIGTERM, as `git gc` does.
+const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPID > pid; while :; do sleep 0.1; done) &
+    until test -s pid; do sleep 0.1; done";
 
 pub(super) const SAME: &[Script] = &[
     // Status and streams.
@@ -78,7 +97,11 @@ pub(super) const SAME: &[Script] = &[
     job("echo no interpreter line $1", "line 1").called("chmod +x job; WRAP ./job 1"),
     // Helpers.
     job("seq 9 | tee >(sleep 0.3; wc -l > count.out) > /dev/null", "9").like_flock(),
-    job("exec > >(sleep 0.3; cat > log.out); echo last words; exit 1", "last words").like_flock(),
+    job("exec > >(sleep 0.3; cat > log.out); echo last words; exit 1", "last words").like_flock().with_both_guards(),
+    job("(sleep 1; echo late > helper.out) &", "late")
+        .called("WRAP timeout 60 bash job")
+        .like_flock()
+        .with_both_guards(),
     job("setsid sh -c 'echo > busy.out; sleep 0.3; rm busy.out; echo tidy > gc.out' &", "tidy").like_flock(),
     job("coproc { sort > sorted.out; }; echo line >&${COPROC[1]}", "line").like_flock(),
     job("sleep 20 & trap 'kill $!' EXIT; sleep 0.3", "next 0").like_flock(),
@@ -104,7 +127,14 @@ pub(super) const SAME: &[Script] = &[
     // Signals of other processes.
     job("trap 'kill $!; echo reloaded' HUP; sleep 20 & sleep 0.3; echo > ready; wait; wait", "reloaded")
         .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill -HUP $!; wait $!")
-        .only(IN_SCRIPT),
+        .only(IN_SCRIPT)
+        .with_both_guards(),
+    job(WAITS_FOR_KEYS, "survived")
+        .called(
+            "nohup WRAP bash job &> job.out & until test -e ready; do sleep 0.1; done; kill -HUP $!; : > typed; wait",
+        )
+        .only(IN_SCRIPT)
+        .with_both_guards(),
     job("exec 2> /dev/null; trap 'echo tidy > tidy.out' EXIT; sh -c 'echo > ready; exec sleep 20'", "tidy")
         .called(STOPS_GROUP)
         .only(&[ScriptWithoutTerminal]),
@@ -121,9 +151,16 @@ pub(super) const SAME: &[Script] = &[
     job(SLEEPS, "started").called("WRAP bash job | cat").typing(CTRL_C),
     job(SLEEPS, "started").called("WRAP $E lock inner -- bash job").typing(CTRL_C),
     job(SLEEPS, "started").called("WRAP timeout 60 bash job").typing(CTRL_C).only(&[Prompt]),
-    job(CANCELS_QUERY, "saved\nnext 0").called("WRAP python3 job").typing(CTRL_C),
+    job(CANCELS_QUERY, "saved\nnext 0")
+        .called("WRAP python3 job")
+        .typing(CTRL_C)
+        .with_options("--stop-timeout 1s")
+        .with_both_guards(),
     job("trap 'exit 130' INT; sleep 0.3; echo > ready; while :; do sleep 0.1; done", "next 130").typing(CTRL_C),
-    job(WAITS_FOR_KEYS, "survived").called("WRAP env --ignore-signal=QUIT bash job").typing("\x1c"),
+    job(WAITS_FOR_KEYS, "survived")
+        .called("WRAP env --ignore-signal=QUIT bash job")
+        .typing("\x1c\x1c")
+        .with_both_guards(),
     job(WAITS_FOR_KEYS, "survived").called("trap '' INT; WRAP bash job").typing(CTRL_C),
 ];
 
@@ -143,6 +180,14 @@ pub(super) const DIFFERENT: &[Difference] = &[
         lock_shows: "No such process",
     },
     Difference {
+        listed_as: "Daemons don't survive.",
+        script: job(LEAVES_DAEMON, "next 0")
+            .called("WRAP bash job; kill -9 $(cat pid); true")
+            .with_options("--stop-timeout 100ms")
+            .with_both_guards(),
+        lock_shows: "tidy",
+    },
+    Difference {
         listed_as: "`sudo` gains no privileges",
         script: call("WRAP grep NoNewPrivs /proc/self/status", "NoNewPrivs:\t0"),
         lock_shows: "NoNewPrivs:\t1",
@@ -154,6 +199,15 @@ pub(super) const DIFFERENT: &[Difference] = &[
     },
     Difference {
         listed_as: "The command can't be suspended",
+        script: job("trap '' INT; sleep 0.3; echo > ready; sleep 20", "Stopped")
+            .called("WRAP bash job; echo status $?; kill -9 %1")
+            .typing("\x03\x1a\x1a\x1a")
+            .only(&[Prompt])
+            .with_both_guards(),
+        lock_shows: "status 143",
+    },
+    Difference {
+        listed_as: "The command can't be suspended",
         script: call("WRAP cat & wait $!; echo waited $?; kill -9 %1", "waited 149").only(&[Prompt]),
         lock_shows: "waited 1\n",
     },
@@ -162,6 +216,30 @@ pub(super) const DIFFERENT: &[Difference] = &[
         script: job("trap 'exit 0' TERM; echo > ready; while :; do sleep 0.1; done", "next 0")
             .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill $!; wait $!"),
         lock_shows: "next 143",
+    },
+    Difference {
+        listed_as: "`kill` stops the command",
+        script: job(
+            "exec 9> lockfile; flock 9; trap '' TERM HUP; printf begun > work.out; kill -TERM $(cat pid)
+            sleep 3; printf ' and done' >> work.out",
+            "begun and done.",
+        )
+        .called(UNDER_TIMEOUT)
+        .with_options("--stop-timeout 100ms")
+        .with_both_guards(),
+        lock_shows: "begun.",
+    },
+    Difference {
+        listed_as: "`kill` stops the command",
+        script: job(
+            "exec 9> lockfile; flock 9; trap '' TERM HUP; printf begun > work.out; kill -KILL $(cat pid)
+            sleep 3; printf ' and done' >> work.out",
+            "begun and done.",
+        )
+        .called(UNDER_TIMEOUT)
+        .with_options("--stop-timeout 100ms")
+        .with_both_guards(),
+        lock_shows: "begun.",
     },
     Difference {
         listed_as: "SIGTERM reaches only the first process",
