@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use dynamo_elector::Embedded;
-use dynamo_elector_rig::cli::{Place, Running, finish, start_on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, finish, guard_of, outlive, start_on_terminal, wait_until};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -155,7 +155,11 @@ async fn living_holder_without_a_time_is_found_among_many_dead_ones() {
 async fn crashes_that_a_guard_has_released_cost_no_reads() {
     let aws = Aws::start();
     let leader = aws.table.lead("dead", "web-1");
-    drop(leader);
+    outlive(&[guard_of(&leader)], || drop(leader));
+    if !crate::guard_releases_lease() {
+        return assert_eq!(aws.table.state("dead"), "held");
+    }
+
     wait_until("the release", || aws.table.state("dead") == "released");
     assert!(aws.run("list").ok().stdout.contains("The last term failed"));
     assert_eq!(requests(&aws), (1, 0));

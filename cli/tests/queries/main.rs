@@ -39,3 +39,8 @@ mod watching;
 mod wrong_clocks;
 
 use dynamo_elector_rig::cli::aws;
+
+/// Whether the guard process releases the lease of a killed `run`. The portable guard lets that lease expire.
+fn guard_releases_lease() -> bool {
+    cfg!(target_os = "linux") && std::env::var_os("DYNAMO_ELECTOR_PORTABLE_GUARD").is_none()
+}

@@ -54,16 +54,23 @@ fn repeated_failures_need_attention_while_a_process_leads() {
 }
 
 #[test]
-fn killed_last_candidate_needs_attention_although_its_lease_is_released() {
+fn killed_last_candidate_needs_attention_even_if_its_lease_is_released() {
     let aws = Aws::start();
     aws.write("job", "touch runs; sleep 600");
-    let leader = Running::start(aws.command("run --name billing -- sh job"));
+    // Where the lease must expire, it is short.
+    let (timing, problem) = if crate::guard_releases_lease() {
+        ("", "The last term failed")
+    } else {
+        ("--timing aggressive", "sends no more heartbeats")
+    };
+    let leader = Running::start(aws.command(&format!("{timing} run --name billing -- sh job")));
     wait_until("the command", || aws.home().join("runs").exists());
     drop(leader);
-    wait_until("the release", || aws.table.run("status billing").code == 1);
-    assert!(aws.table.run("list").ok().stdout.contains("The last term failed"));
+    wait_until("the end of the lease", || aws.table.run("status billing").code == 1);
+    let list = aws.table.run("list").ok().stdout;
+    assert!(list.contains(problem), "{list}");
     let _ui = ui(&aws);
-    page_with(&aws, "", "The last term failed");
+    page_with(&aws, "", problem);
 }
 
 #[test]
