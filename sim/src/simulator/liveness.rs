@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::scenario::{DRAIN, EXTENSION, Fault, SOON, Scenario};
+use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, Scenario};
 use crate::protocol::MOST_PAUSE;
 use crate::timing::Timing;
 
@@ -47,23 +47,23 @@ impl Scenario {
             + when(self.deletes && self.responses_late.end > 0, lease)
             // A restarted process waits for its crash file, for the children of the last one, and for its first check. One
             // that was unfit checks again after a lease.
-            + when(self.prepares, SUCCESSION + operation + when(self.has(Fault::Deny), longest(Timing::lease)))
+            + when(self.has_startup, SUCCESSION + operation + when(self.has(Fault::Deny), longest(Timing::lease)))
             // A read of the fence record, a seal, and the pause of a candidate that could not seal.
             + when(self.fence, operation * 2 + poll * 10)
             // Candidates poll ten times as rarely what only an operator can repair, and a table that takes no writes.
-            + when(self.has_operator() || rarely.into_iter().any(|fault| self.has(fault)), poll * 10);
+            + when(self.operator_writes_record() || rarely.into_iter().any(|fault| self.has(fault)), poll * 10);
         // A message that is still in the network, its duplicate, and a process that restarts or has to notice that its
         // clock went back.
         let slow = when(self.slow > 0.0, self.max_delay);
         let restarts = self.has(Fault::Crash) || self.has(Fault::SetBack) || self.aborts;
-        let settle = slow + when(self.duplicate > 0.0, slow) + when(restarts, SOON);
+        let settle = slow + when(self.duplicate > 0.0, slow) + when(restarts, FAST_RESTART);
         // The read, the claim, the release and one more request are answered late by a slow store.
         settle + counted.mul_f64(slowness) + (Duration::from_nanos(self.responses_late.end) + ROUND_TRIP) * 4
     }
 
     /// Whether an operator may have asked the last leader to step down.
     fn is_asked(&self) -> bool {
-        self.has(Fault::Ask) || self.has(Fault::Nominate)
+        self.has(Fault::AskToStepDown) || self.has(Fault::Nominate)
     }
 
     /// How long the last term may go on: until its lease expires, or until a voluntary end was announced and work has

@@ -24,9 +24,9 @@ pub(crate) enum Fault {
     StopClock,
     /// The process ends, loses its memory, and is started again under the same name.
     Crash,
-    Cut,
-    CutRequests,
-    CutResponses,
+    Partition,
+    DropRequests,
+    DropResponses,
     /// The store fails for all clients.
     Outage,
     /// Writes are refused while reads succeed: all of them for want of capacity, or those of one node for want of a
@@ -48,7 +48,7 @@ pub(crate) enum Fault {
     RestoreRecord,
     ForgeRecord,
     /// An operator asks the leader to step down.
-    Ask,
+    AskToStepDown,
     /// An operator nominates the next leader.
     Nominate,
     /// An operator pauses the election for a while.
@@ -61,9 +61,9 @@ impl Fault {
         Self::Suspend,
         Self::StopClock,
         Self::Crash,
-        Self::Cut,
-        Self::CutRequests,
-        Self::CutResponses,
+        Self::Partition,
+        Self::DropRequests,
+        Self::DropResponses,
         Self::Outage,
         Self::RefuseWrites,
         Self::Deny,
@@ -75,7 +75,7 @@ impl Fault {
         Self::DeleteRecord,
         Self::RestoreRecord,
         Self::ForgeRecord,
-        Self::Ask,
+        Self::AskToStepDown,
         Self::Nominate,
         Self::PauseElection,
     ];
@@ -150,9 +150,9 @@ pub(crate) struct Scenario {
     /// Processes have guards, which release their leases when they die.
     pub(crate) guarded: bool,
     /// Processes have crash files, and check at their start whether they could do the work.
-    pub(crate) prepares: bool,
+    pub(crate) has_startup: bool,
     /// An operator never stops nominating candidates that do not exist.
-    pub(crate) nags: bool,
+    pub(crate) keeps_nominating: bool,
     /// How often leaders ask followers to read, at least.
     pub(crate) polled_every: Option<Duration>,
     /// One missed heartbeat ends a term.
@@ -250,8 +250,8 @@ impl Scenario {
             round_trips: Vec::new(),
             hands_off: false,
             guarded: false,
-            prepares: false,
-            nags: false,
+            has_startup: false,
+            keeps_nominating: false,
             polled_every: None,
             ends_at_first_miss: false,
             aborts: false,
@@ -283,10 +283,10 @@ impl Scenario {
         let deletes = rng.u8(0..8) == 0;
         // Both break assumptions of the theorem, and with them some of what is checked.
         let stops_clocks = rng.u8(0..8) == 0;
-        let has_operator = third_parties == 0 && !deletes && rng.u8(0..8) == 0;
+        let operator_writes_record = third_parties == 0 && !deletes && rng.u8(0..8) == 0;
         // Twice the lease of `economy` would not fit into the quiet end of a run.
         let extends = timings.iter().chain(&rollout).all(|timing| timing.lease() <= Timing::default().lease());
-        let every = Self::faults(rng, extends, stops_clocks, has_operator);
+        let every = Self::faults(rng, extends, stops_clocks, operator_writes_record);
         let responses_late = slow_store(rng, timings.into_iter().chain(rollout));
         let delays = common.poll().mul_f64(maybe(rng, 4.0));
         // Only electors have the settings that depend on it.
@@ -320,8 +320,8 @@ impl Scenario {
             round_trips: Vec::new(),
             hands_off: rng.u8(0..4) == 0,
             guarded: rng.u8(0..3) == 0,
-            prepares: false,
-            nags: rng.u8(0..6) == 0,
+            has_startup: false,
+            keeps_nominating: rng.u8(0..6) == 0,
             polled_every: (rng.u8(0..6) == 0).then(|| Duration::from_millis(rng.u64(0..1_000))),
             // Where the store is slow each heartbeat would be a miss.
             ends_at_first_miss: !locks && responses_late.end == 0 && rng.u8(0..8) == 0,
@@ -335,7 +335,12 @@ impl Scenario {
     }
 
     /// A random half of the possible faults, and how often each happens.
-    fn faults(rng: &mut Rng, extends: bool, stops_clocks: bool, has_operator: bool) -> Vec<(Fault, Duration)> {
+    fn faults(
+        rng: &mut Rng,
+        extends: bool,
+        stops_clocks: bool,
+        operator_writes_record: bool,
+    ) -> Vec<(Fault, Duration)> {
         let mut every = Vec::new();
         for fault in Fault::ALL {
             let (possible, least, most) = match fault {
@@ -345,8 +350,8 @@ impl Scenario {
                 Fault::Caller => (true, 1, 10),
                 Fault::StopClock | Fault::SetBack => (stops_clocks, 5, 60),
                 Fault::RefuseWrites | Fault::Deny | Fault::Damage => (rng.u8(0..3) == 0, 10, 120),
-                Fault::DeleteRecord | Fault::RestoreRecord | Fault::ForgeRecord => (has_operator, 10, 120),
-                Fault::Ask | Fault::Nominate | Fault::PauseElection => (rng.bool(), 2, 60),
+                Fault::DeleteRecord | Fault::RestoreRecord | Fault::ForgeRecord => (operator_writes_record, 10, 120),
+                Fault::AskToStepDown | Fault::Nominate | Fault::PauseElection => (rng.bool(), 2, 60),
                 _ => (true, 5, 90),
             };
             if rng.bool() && possible {
@@ -372,7 +377,7 @@ impl Scenario {
     }
 
     /// The time between two reads of a follower that polls this often by itself.
-    pub(super) fn period(&self, poll: Duration) -> Duration {
+    pub(super) fn read_interval(&self, poll: Duration) -> Duration {
         self.polled_every.map_or(poll, |every| every.max(Duration::from_millis(100)).min(poll))
     }
 
@@ -385,23 +390,23 @@ impl Scenario {
     }
 
     /// Whether an operator writes the record (A6 does not hold).
-    pub(crate) fn has_operator(&self) -> bool {
+    pub(crate) fn operator_writes_record(&self) -> bool {
         [Fault::DeleteRecord, Fault::RestoreRecord, Fault::ForgeRecord].into_iter().any(|fault| self.has(fault))
     }
 
     /// Whether records may vanish or be restored, so that versions may recur.
-    pub(crate) fn forgets(&self) -> bool {
-        self.deletes || self.third_parties_delete || self.has_operator()
+    pub(crate) fn may_lose_record(&self) -> bool {
+        self.deletes || self.third_parties_delete || self.operator_writes_record()
     }
 
     /// Whether tokens are guaranteed to rise: only where records stay.
-    pub(crate) fn has_tokens(&self) -> bool {
-        !self.forgets()
+    pub(crate) fn fencing_tokens_rise(&self) -> bool {
+        !self.may_lose_record()
     }
 }
 
 /// A process that restarts within this time meets its own lease.
-pub(crate) const SOON: Duration = Duration::from_secs(1);
+pub(crate) const FAST_RESTART: Duration = Duration::from_secs(1);
 
 /// How long work may drain after a voluntary end.
 pub(crate) const DRAIN: Duration = Duration::from_secs(3);

@@ -11,31 +11,40 @@ use crate::protocol::{
 };
 use crate::record::{self, Instruct};
 
-/// One acquisition of one node, from claim to release.
+/// The number of an acquisition, which lasts from a claim to its release. Numbers rise in the order in which claims
+/// begin.
 pub(crate) type Acquisition = u64;
 
 /// How many past states an eventually consistent read may show.
 pub(crate) const HISTORY: usize = 16;
 
+/// The end of the version of a crash release, by which a mutant recognises such a write.
+pub(crate) const CRASH_RELEASE_SUFFIX: &str = "-will";
+
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     pub(crate) record: Option<ObservedRecord>,
-    /// An unreadable record has taken its place.
-    pub(crate) malformed: bool,
+    /// Whether clients find an unreadable record instead of `record`.
+    pub(crate) is_malformed: bool,
+    /// The acquisition that wrote the latest record. `None` if a third-party client or an operator made its version.
     pub(crate) author: Option<Acquisition>,
-    /// What the author's clock showed when it wrote. Only a client that compares wall clocks reads it.
+    /// What the author's clock showed when it wrote. Only the mutant `WallClockExpiry` reads this time.
     pub(crate) stamp: Moment,
+    /// The earlier states of the record, oldest first.
     past: VecDeque<Option<ObservedRecord>>,
+    /// All versions that were replaced, for the check of I3.
     overwritten: FxHashSet<Version>,
+    /// The acquisition and the node that made each version.
     authors: FxHashMap<Version, (Acquisition, usize)>,
+    /// Whether a release deletes the record.
     deletes: bool,
-    /// Records may vanish, and versions may recur then.
-    forgets: bool,
+    /// Whether the record may be deleted or restored. Versions may recur then, so I3 is not checked.
+    may_lose_record: bool,
 }
 
 impl Store {
-    pub(crate) fn new(deletes: bool, forgets: bool) -> Self {
-        Self { deletes, forgets, ..Self::default() }
+    pub(crate) fn new(deletes: bool, may_lose_record: bool) -> Self {
+        Self { deletes, may_lose_record, ..Self::default() }
     }
 
     pub(crate) fn author_of(&self, version: &Version) -> Option<Acquisition> {
@@ -47,17 +56,18 @@ impl Store {
         self.authors.get(version).map(|(_, node)| *node)
     }
 
+    /// Notes who has made a version, before a write with that version is sent.
     pub(crate) fn register(&mut self, version: &Version, author: Acquisition, node: usize) {
         self.authors.insert(version.clone(), (author, node));
     }
 
     fn current(&self) -> ReadResult {
-        if self.malformed { ReadResult::Malformed } else { record::read(self.record.as_ref()) }
+        if self.is_malformed { ReadResult::Malformed } else { record::read(self.record.as_ref()) }
     }
 
-    /// An eventually consistent read shows the state `back` changes ago; 0 is the present.
-    pub(crate) fn read(&self, consistency: Consistency, back: usize) -> ReadResult {
-        let past = back.checked_sub(1).and_then(|index| self.past.iter().rev().nth(index));
+    /// An eventually consistent read shows the state `changes_back` changes ago; 0 is the present.
+    pub(crate) fn read(&self, consistency: Consistency, changes_back: usize) -> ReadResult {
+        let past = changes_back.checked_sub(1).and_then(|index| self.past.iter().rev().nth(index));
         match (consistency, past) {
             (Consistency::Eventual, Some(past)) => record::read(past.as_ref()),
             (Consistency::Eventual | Consistency::Strong, _) => self.current(),
@@ -66,24 +76,28 @@ impl Store {
 
     fn condition_holds(&self, write: &Write) -> bool {
         let record = self.record.as_ref();
+        // The first three arms are mutants that break R3, with conditions that ignore the version.
         match write.kind {
             WriteKind::Renew if on(Mutant::UnconditionalRenew) => record.is_some(),
             WriteKind::Renew if on(Mutant::OwnerOnlyRenew) => record.is_some_and(|record| {
                 !record.released && self.owner_of(&record.version) == self.owner_of(&write.version)
             }),
-            WriteKind::Release if on(Mutant::WillNamesOwner) && write.version.as_str().ends_with("-will") => {
+            WriteKind::Release
+                if on(Mutant::WillNamesOwner) && write.version.as_str().ends_with(CRASH_RELEASE_SUFFIX) =>
+            {
                 record.is_some_and(|record| self.owner_of(&record.version) == self.owner_of(&write.version))
             }
-            // An unreadable record is not absent, and has no version that a condition could name.
-            _ => !self.malformed && record::holds(write, record),
+            // An unreadable record is not absent, and has no version that a condition could accept.
+            _ => !self.is_malformed && record::holds(write, record),
         }
     }
 
-    /// Applies a write of this crate, or refuses it with the record as it is. `Err`: a version recurred (I3).
+    /// Applies a write of this crate, or refuses it with the record as it is. Fails if the write breaks I3.
     pub(crate) fn write(&mut self, write: &Write) -> Result<Response, String> {
         if !self.condition_holds(write) {
             return Ok(Response::Refused(self.current()));
         }
+
         let next = match write.kind {
             WriteKind::Release if self.deletes && !write.or_absent => None,
             _ => Some(record::after(write, self.record.as_ref())),
@@ -92,25 +106,27 @@ impl Store {
         Ok(Response::Applied)
     }
 
-    /// A third-party client: strict condition, no marker, no token.
+    /// Applies a third-party client's write, if the record has exactly the expected version. The write does not mark
+    /// the record as ours, and leaves the fencing token as it is. Returns whether it was applied.
     pub(crate) fn third_party_put(
         &mut self,
         expected: Option<&Version>,
         version: Version,
         lease: Duration,
     ) -> Result<bool, String> {
-        if self.malformed || self.record.as_ref().map(|record| &record.version) != expected {
+        if self.is_malformed || self.record.as_ref().map(|record| &record.version) != expected {
             return Ok(false);
         }
-        let token = self.record.as_ref().and_then(|record| record.fencing_token);
+
+        let fencing_token = self.record.as_ref().and_then(|record| record.fencing_token);
         self.replace(Some(ObservedRecord {
             version,
             lease,
             released: false,
             writer: Writer::ThirdParty,
-            fencing_token: token,
+            fencing_token,
             plan: Plan::default(),
-            // dynamolock keeps attributes that it does not know.
+            // The Go library dynamolock keeps attributes that it does not know.
             instructions: self.record.as_ref().and_then(|record| record.instructions.clone()),
         }))?;
         Ok(true)
@@ -118,24 +134,31 @@ impl Store {
 
     /// Marks the record released and leaves its version, as third-party clients do.
     pub(crate) fn third_party_release(&mut self, expected: &Version) {
-        if let Some(record) = self.record.as_mut().filter(|record| record.version == *expected && !self.malformed) {
+        if !self.is_malformed
+            && let Some(record) = &mut self.record
+            && record.version == *expected
+        {
             record.released = true;
         }
     }
 
-    /// Applies an instruction, if its condition holds.
+    /// Applies an instruction, if its condition holds. Returns whether it was applied.
     pub(crate) fn instruct(&mut self, instruct: &Instruct) -> bool {
-        let Some(record) = self.record.as_mut().filter(|_| !self.malformed) else { return false };
-        let applied = instruct.apply(record);
-        if applied && on(Mutant::InstructionChangesVersion) {
+        if self.is_malformed {
+            return false;
+        }
+        let Some(record) = &mut self.record else { return false };
+
+        let is_applied = instruct.apply(record);
+        if is_applied && on(Mutant::InstructionChangesVersion) {
             record.version = Version::new(format!("{:?}'", record.version));
         }
-        applied
+        is_applied
     }
 
-    /// Deletes the record, as third-party clients do where that is their setting.
+    /// Deletes the record, as some third-party clients do to release it. Returns whether the condition held.
     pub(crate) fn third_party_delete(&mut self, expected: &Version) -> Result<bool, String> {
-        let holds = !self.malformed && self.record.as_ref().is_some_and(|record| record.version == *expected);
+        let holds = !self.is_malformed && self.record.as_ref().is_some_and(|record| record.version == *expected);
         if holds {
             self.replace(None)?;
         }
@@ -144,38 +167,43 @@ impl Store {
 
     /// An operator deletes the record.
     pub(crate) fn erase(&mut self) -> Result<(), String> {
-        self.malformed = false;
+        self.is_malformed = false;
         self.replace(None)
     }
 
-    /// An operator restores the state of `back` changes ago.
-    pub(crate) fn restore(&mut self, back: usize) -> Result<(), String> {
-        self.malformed = false;
-        let past = self.past.iter().rev().nth(back).cloned().flatten();
+    /// An operator restores an earlier state, as from a backup. 0 is the state before the current one.
+    pub(crate) fn restore(&mut self, changes_back: usize) -> Result<(), String> {
+        self.is_malformed = false;
+        let past = self.past.iter().rev().nth(changes_back).cloned().flatten();
         self.replace(past)
     }
 
     /// An operator writes a record that this protocol would not write.
     pub(crate) fn forge(&mut self, observed: ObservedRecord) -> Result<(), String> {
-        self.malformed = false;
+        self.is_malformed = false;
         self.replace(Some(observed))
     }
 
+    /// Installs the next state of the record. I3: a version that was overwritten never recurs.
     fn replace(&mut self, next: Option<ObservedRecord>) -> Result<(), String> {
-        let changes = self.record.as_ref().map(|record| &record.version) != next.as_ref().map(|next| &next.version);
+        let version_changes =
+            self.record.as_ref().map(|record| &record.version) != next.as_ref().map(|next| &next.version);
         if let Some(next) = &next {
-            if changes && !self.forgets && self.overwritten.contains(&next.version) {
+            if version_changes && !self.may_lose_record && self.overwritten.contains(&next.version) {
                 return Err(format!("I3: version {:?} recurred", next.version));
             }
             self.author = self.author_of(&next.version);
         }
+
+        let previous = std::mem::replace(&mut self.record, next);
+        if version_changes && let Some(previous) = &previous {
+            self.overwritten.insert(previous.version.clone());
+        }
+
         if self.past.len() == HISTORY {
             self.past.pop_front();
         }
-        if let Some(old) = self.record.as_ref().filter(|_| changes) {
-            self.overwritten.insert(old.version.clone());
-        }
-        self.past.push_back(std::mem::replace(&mut self.record, next));
+        self.past.push_back(previous);
         Ok(())
     }
 }

@@ -161,7 +161,7 @@ fn followers_see_heartbeats_promptly_with_few_reads() {
 fn nominees_lead_next_without_faults() {
     let (quiet, end) = (Duration::from_secs(3_400), Duration::from_secs(3_600));
     let every = vec![(Fault::Nominate, Duration::from_secs(30))];
-    let calm = Scenario { every, nags: true, quiet, end, ..Scenario::calm(3, Timing::default()) };
+    let calm = Scenario { every, keeps_nominating: true, quiet, end, ..Scenario::calm(3, Timing::default()) };
     let counts = holds(0..20, threads(), fixed(&calm)).counts;
     let Counts { nominated, accepted, successors, successors_overtaken, terms, .. } = counts;
     println!("{nominated} nominations, {accepted} accepted, {successors} led next, {successors_overtaken} did not");

@@ -1,7 +1,18 @@
-//! The world: true time, what happens in it, and the log.
+//! The state of one run, and its loop of events.
+//!
+//! Times of type `u64` are *true time*: nanoseconds since the start of the run, which no node can read. A [`Moment`] is
+//! a reading of one node's own clock. An argument named `index` is a position in `World::nodes`.
+//!
+//! Each file of the folder adds methods to [`World`]:
+//!
+//! - `checks.rs` checks the invariants, and lists the checks in other files.
+//! - `start.rs`, `campaign.rs`, `fence.rs`, `driver.rs`, `term.rs` and `release.rs` execute the steps of the real state
+//!   machines, from the start of a process to the release of its lease.
+//! - `network.rs`, `faults.rs`, `crash_release.rs`, `operator.rs`, `outside.rs` and `load.rs` model the environment.
 
 mod campaign;
 mod checks;
+mod crash_release;
 mod driver;
 mod faults;
 mod fence;
@@ -12,7 +23,6 @@ mod outside;
 mod release;
 mod start;
 mod term;
-mod will;
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -22,12 +32,12 @@ use fastrand::Rng;
 use rustc_hash::FxHashSet;
 
 use super::fence::{Fence, FenceEvent};
-use super::node::{Held, InFlight, LastTerm, Leasing, NEVER, Node, RETRY_TOKENS, Request, Timers};
+use super::node::{Held, InFlight, LastTerm, Leasing, NEVER, Node, RETRY_BUDGET, Request, Timers};
 use super::queue::Queue;
-use super::scenario::{DRAIN, EXTENSION, Fault, Judged, SOON, Scenario};
+use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, Judged, Scenario};
 use super::stats::Stats;
 use super::store::{Acquisition, HISTORY, Store};
-use super::third_party::{ThirdParty, ThirdPartyRequest};
+use super::third_party::{ThirdParty, ThirdPartyRequest, ThirdPartyResponse};
 use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
@@ -38,45 +48,54 @@ use crate::protocol::{
 use crate::record::{Instruct, own_write};
 use crate::timing::Timing;
 
-/// How often the keeper compares its timers with the clock, as in the crate.
+/// How often the keeper compares its timers with the clock, in nanoseconds. The crate uses the same interval.
 const COMPARE_EVERY: u64 = 250_000_000;
+/// How late a node's timer may fire, in nanoseconds.
+const MAX_TIMER_DELAY: u64 = 2_000_000;
+/// Stands for a node's index in lines of the log that belong to no node.
+const OUTSIDE: usize = usize::MAX;
 
 #[derive(Debug)]
 enum Event {
-    /// A request reaches the store. `answered`: its sender waits for the answer to this delivery.
+    /// A request reaches the store.
     Arrive {
         node: usize,
-        life: u32,
-        flight: u64,
-        answered: bool,
+        incarnation: u32,
+        request_id: u64,
+        /// `false` if no response goes back, as for a duplicate that the network has made.
+        gets_response: bool,
         request: Request,
     },
-    Answer {
+    /// The response to one attempt reaches its node.
+    Response {
         node: usize,
-        life: u32,
-        flight: u64,
-        /// `None`: a server error.
-        answer: Option<Answer>,
+        incarnation: u32,
+        request_id: u64,
+        /// `None` is a server error or throttling.
+        response: Option<StoreResponse>,
     },
+    /// The work of a holder takes its next step.
     Work {
         node: usize,
-        life: u32,
+        incarnation: u32,
         acquisition: Acquisition,
     },
+    /// A write of a holder's work reaches the fenced resource.
     Effect {
         acquisition: Acquisition,
-        token: u64,
+        fencing_token: u64,
     },
     Fault(Fault),
     Fence(FenceEvent),
+    /// A process starts, for the first time or after a crash.
     Restart {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
-    /// The timer of a process that has not campaigned yet, or is not known to be fit.
+    /// The timer of a process that waits for its crash file, or for its next check of fitness.
     Start {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     /// A damaged record is restored as it was.
     Undamage,
@@ -88,37 +107,41 @@ enum Event {
     Instruct(Instruct),
     /// An operator ends a pause.
     Resume,
-    Nag,
+    /// An operator nominates a candidate that does not exist.
+    NominateNobody,
+    /// The next caller of the scenario's `Load` asks for the lock.
     CallerArrives,
+    /// A caller of the scenario's `Load` drops its future.
     CallerDrops {
         node: usize,
         caller: u64,
     },
-    /// The guard or the successor of a dead process releases its lease.
-    Will {
+    /// The release of a dead process's lease reaches the store. The guard process or the next process has sent it.
+    CrashRelease {
         node: usize,
         write: Rc<Write>,
     },
     ThirdPartyActs(usize),
     ThirdPartyArrive(usize, Box<ThirdPartyRequest>),
-    ThirdPartyAnswer(usize, Box<(ThirdPartyRequest, Result<bool, ReadResult>)>),
+    ThirdPartyResponse(usize, Box<(ThirdPartyRequest, ThirdPartyResponse)>),
 }
 
+/// What the store sends back for a [`Request`].
 #[derive(Debug, Clone)]
-enum Answer {
+enum StoreResponse {
     Write(Response),
     Read(ReadResult),
-    /// A permission is missing. The SDK does not retry it.
+    /// A permission is missing. The SDK does not retry the request.
     Denied,
-    /// A probe was refused by its condition.
+    /// A probe was refused by its condition, which shows that the node may write.
     Permitted,
 }
 
-/// The work of a process that has died.
+/// Work that still runs after its process has died, such as a child process.
 #[derive(Debug, Clone, Copy)]
-struct Survivor {
+struct Orphan {
     acquisition: Acquisition,
-    /// When the guard has killed it.
+    /// When the work is dead too.
     until: u64,
 }
 
@@ -129,66 +152,76 @@ pub(crate) struct Broken {
     pub(crate) log: Vec<String>,
 }
 
-/// What another attempt after an error takes from the SDK's retry bucket.
-const ERROR_COST: u32 = 5;
-
-/// The node number of everything that is no node.
-const OUTSIDE: usize = usize::MAX;
-
 pub(crate) struct World {
+    /// The only source of a run's draws. Changing their order changes what every seed does.
     rng: Rng,
     scenario: Scenario,
     now: u64,
-    quiet: u64,
+    /// When the faults stop.
+    quiet_from: u64,
     end: u64,
-    /// From here on there must be a leader, and it must stay.
+    /// The liveness bound: from this time on there must be a leader, and it must stay (I6).
     led_from: u64,
     queue: Queue<Event>,
     store: Store,
     fence: Fence,
     nodes: Vec<Node>,
     third_parties: Vec<ThirdParty>,
-    /// Which of them wrote last. They keep no margin between each other, so only the last one is judged.
+    /// The third-party client that wrote last. I1 is checked only for this one, because such clients keep no safety
+    /// margin between each other.
     last_third_party: usize,
+    /// How many acquisitions have begun. The count gives each its number.
     acquisitions: Acquisition,
-    /// Those whose release was confirmed, or found needless.
+    /// The acquisitions whose claim was refused, or whose release was confirmed or found needless.
     given_up: Vec<Acquisition>,
-    /// Those whose client has claimed their record instead of releasing it.
+    /// The acquisitions whose release was left to the claim of the same client's next caller.
     passed_on: FxHashSet<Acquisition>,
+    /// How many callers there have been. The count gives each its id.
     callers: u64,
-    flights: u64,
+    /// How many requests were sent. The count gives each its id.
+    requests: u64,
+    /// How many versions were made. The count makes each unique.
     versions: u64,
-    /// The token of the acquisition that the store applied last (I2).
-    last_token: u64,
+    /// The fencing token of the claim that the store applied last (I2).
+    last_fencing_token: u64,
+    /// The highest fencing token that the fenced resource has accepted, and the acquisition that sent it (I4).
     resource: Option<(u64, Acquisition)>,
-    /// Acquisitions that an operator has asked to step down.
+    /// The acquisitions that an operator has asked to step down (I10).
     asked: FxHashSet<Acquisition>,
-    survivors: Vec<Survivor>,
-    /// The leader from the end of the liveness bound on.
-    steady: Option<Acquisition>,
-    recovered: bool,
-    /// Two or more holders were valid a moment ago.
-    several_valid: bool,
-    /// When the record was written last.
+    orphans: Vec<Orphan>,
+    /// The leader since `led_from`.
+    steady_leader: Option<Acquisition>,
+    /// Whether there has been a leader since the faults stopped.
+    has_recovered: bool,
+    /// Whether the last check found several valid holders, one of them with a failed clock. Such an overlap is counted
+    /// once, when it begins.
+    has_excused_overlap: bool,
+    /// When the store last applied a node's write.
     written_at: u64,
     /// When the store fails for all clients.
     outage: Range<u64>,
-    /// When the store takes no writes of any client.
+    /// When the store throttles the writes of all clients.
     writes_refused: Range<u64>,
-    /// The smallest margin of this run.
-    smallest: u64,
+    /// The shortest time in this run from the end of a lease's validity to its takeover.
+    smallest_margin: u64,
     log: Option<Vec<String>>,
     stats: Stats,
+    /// The message of the first check that failed.
     broken: Option<String>,
-    /// Requests per second, where they are counted.
+    /// The number of attempts in each second. They are counted only if this is `Some`.
     pub(crate) rates: Option<Vec<u32>>,
 }
 
-/// What a run came to, what happened in it, and its log.
+/// The result of a run, its statistics, and its log. The log of a failed run is in [`Broken`] instead.
 pub(crate) type Outcome = (Result<(), Broken>, Stats, Vec<String>);
 
 pub(crate) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// A clock with a random origin, so that the readings of two clocks cannot be compared.
+fn random_clock(rng: &mut Rng, drift: i64) -> LocalClock {
+    LocalClock::new(rng.u64(1..10_000_000_000_000), drift)
 }
 
 impl World {
@@ -196,7 +229,7 @@ impl World {
     pub(crate) fn swarm(seed: u64, logging: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
         let mut scenario = Scenario::swarm(&mut rng);
-        scenario.prepares = seed % 4 == 3 && !scenario.locks;
+        scenario.has_startup = seed % 4 == 3 && !scenario.locks;
         Self::new(scenario, rng, logging)
     }
 
@@ -204,23 +237,28 @@ impl World {
         if on(Mutant::TokenInDeletedRecord) {
             scenario.deletes = true;
         }
-        let mut clock = |drift| LocalClock::new(rng.u64(1..10_000_000_000_000), drift);
-        let nodes = scenario.settings.iter();
-        let nodes = nodes.map(|is| Node::new(clock(is.drift), is.timing, scenario.at_tolerance)).collect();
+
+        let mut nodes = Vec::new();
+        for setting in &scenario.settings {
+            let clock = random_clock(&mut rng, setting.drift);
+            nodes.push(Node::new(clock, setting.timing, scenario.at_tolerance));
+        }
+
         let lease = scenario.settings[0].timing.lease();
-        let third_parties = (0..scenario.third_parties)
-            .map(|index| {
-                ThirdParty::new(index, clock(scenario.third_party_drift), lease, scenario.third_parties_delete)
-            })
-            .collect();
+        let mut third_parties = Vec::new();
+        for index in 0..scenario.third_parties {
+            let clock = random_clock(&mut rng, scenario.third_party_drift);
+            third_parties.push(ThirdParty::new(index, clock, lease, scenario.third_parties_delete));
+        }
+
         let mut world = Self {
             rng,
             now: 0,
-            quiet: nanos(scenario.quiet),
+            quiet_from: nanos(scenario.quiet),
             end: nanos(scenario.end),
             led_from: nanos(scenario.quiet + scenario.liveness_bound()),
             queue: Queue::default(),
-            store: Store::new(scenario.deletes, scenario.forgets()),
+            store: Store::new(scenario.deletes, scenario.may_lose_record()),
             fence: Fence::default(),
             nodes,
             third_parties,
@@ -229,64 +267,72 @@ impl World {
             given_up: Vec::new(),
             passed_on: FxHashSet::default(),
             callers: 0,
-            flights: 0,
+            requests: 0,
             versions: 0,
-            last_token: 0,
+            last_fencing_token: 0,
             resource: None,
             asked: FxHashSet::default(),
-            survivors: Vec::new(),
-            steady: None,
-            recovered: false,
-            several_valid: false,
+            orphans: Vec::new(),
+            steady_leader: None,
+            has_recovered: false,
+            has_excused_overlap: false,
             written_at: 0,
             outage: 0..0,
             writes_refused: 0..0,
-            smallest: NEVER,
+            smallest_margin: NEVER,
             log: logging.then(Vec::new),
             stats: Stats::default(),
             broken: None,
             rates: None,
             scenario,
         };
-        world.start();
+        world.schedule_first_events();
+        world.record_scenario();
         world
     }
 
-    fn start(&mut self) {
-        let scenario = format!("{:?}", self.scenario);
-        self.trace(OUTSIDE, || scenario);
+    fn schedule_first_events(&mut self) {
         for node in 0..self.nodes.len() {
             let at = self.rng.u64(0..2_000_000_000);
-            self.queue.push(at, Event::Restart { node, life: 0 });
+            self.queue.push(at, Event::Restart { node, incarnation: 0 });
         }
         for index in 0..self.third_parties.len() {
             let at = self.rng.u64(0..5_000_000_000);
             self.queue.push(at, Event::ThirdPartyActs(index));
         }
+
         for fault in Fault::ALL {
-            self.next_fault(fault);
+            self.schedule_fault(fault);
         }
         if self.scenario.final_crash {
-            self.queue.push(self.quiet - 1, Event::FinalCrash);
+            self.queue.push(self.quiet_from - 1, Event::FinalCrash);
         }
-        if self.scenario.has_operator() {
-            // What an operator broke is repaired when faults stop.
-            self.queue.push(self.quiet, Event::Repair);
-            // A restored record may be a paused one.
-            self.queue.push(self.quiet + 1, Event::Resume);
+        if self.scenario.operator_writes_record() {
+            // When the faults stop, the operator repairs the record, so that a leader is possible again.
+            self.queue.push(self.quiet_from, Event::Repair);
+            // The operator may have restored a paused record.
+            self.queue.push(self.quiet_from + 1, Event::Resume);
         }
+
         if self.scenario.load.is_some() {
             self.queue.push(0, Event::CallerArrives);
         }
-        if self.scenario.nags {
-            self.queue.push(0, Event::Nag);
+        if self.scenario.keeps_nominating {
+            self.queue.push(0, Event::NominateNobody);
         }
+    }
+
+    /// Describes the scenario in the log and in the statistics.
+    fn record_scenario(&mut self) {
+        let scenario = format!("{:?}", self.scenario);
+        self.trace(OUTSIDE, || scenario);
+
         self.stats.seeds = 1;
         self.stats.seconds = self.scenario.end.as_secs();
         self.stats.default_seconds = if self.scenario.is_default() { self.stats.seconds } else { 0 };
         self.stats.counts.tolerance = u64::from(self.scenario.at_tolerance);
-        self.stats.counts.operated = u64::from(self.scenario.has_operator());
-        self.stats.counts.forgetful = u64::from(self.scenario.forgets());
+        self.stats.counts.operated = u64::from(self.scenario.operator_writes_record());
+        self.stats.counts.forgetful = u64::from(self.scenario.may_lose_record());
     }
 
     /// Lets the store fail for all clients during this time.
@@ -300,20 +346,22 @@ impl World {
         outcome
     }
 
-    /// The same, and how many requests there were in each second.
+    /// Like [`Self::run`], but also returns [`Self::rates`].
     pub(crate) fn run_counting_requests(mut self) -> (Outcome, Vec<u32>) {
         while self.broken.is_none() && self.step() {
             self.stats.counts.events += 1;
             self.check();
         }
+
         if self.broken.is_none() {
             self.now = self.end;
             self.check();
             self.check_calm_budget();
             self.check_budget();
         }
-        if self.smallest != NEVER {
-            self.stats.smallest_margin.note(self.smallest);
+
+        if self.smallest_margin != NEVER {
+            self.stats.smallest_margin.note(self.smallest_margin);
         }
         let log = self.log.take().unwrap_or_default();
         let rates = self.rates.take().unwrap_or_default();
@@ -323,25 +371,26 @@ impl World {
         }
     }
 
-    /// The next event or timer; `false` at the end.
+    /// Advances true time to the next event or timer, and handles it. Returns `false` at the end of the run.
     fn step(&mut self) -> bool {
-        let (mut at, mut who) = (self.queue.next_at().unwrap_or(NEVER), OUTSIDE);
+        let mut at = self.queue.next_at().unwrap_or(NEVER);
+        let mut due_node = None;
         for (index, node) in self.nodes.iter().enumerate() {
             let due = node.due();
             if due < at {
-                (at, who) = (due, index);
+                at = due;
+                due_node = Some(index);
             }
         }
         if at >= self.end {
             return false;
         }
+
         self.now = at;
-        if who == OUTSIDE {
-            if let Some(event) = self.queue.pop() {
-                self.handle(event);
-            }
-        } else {
-            self.timer(who);
+        if let Some(index) = due_node {
+            self.on_timer(index);
+        } else if let Some(event) = self.queue.pop() {
+            self.handle(event);
         }
         true
     }
@@ -353,6 +402,7 @@ impl World {
         }
     }
 
+    /// Records a failed check, which ends the run after the current event. Only the first failure is kept.
     fn fail(&mut self, what: String) {
         if self.broken.is_none() {
             self.trace(OUTSIDE, || format!("BROKEN {what}"));
@@ -360,14 +410,17 @@ impl World {
         }
     }
 
+    /// What the node's clock shows now.
     fn local(&self, node: usize) -> Moment {
         self.nodes[node].clock.local(self.now)
     }
 
+    /// Whether the faults have stopped.
     fn is_quiet(&self) -> bool {
-        self.now >= self.quiet
+        self.now >= self.quiet_from
     }
 
+    /// Draws whether a fault with this probability happens now. None happens in the quiet end of a run.
     fn happens(&mut self, probability: f64) -> bool {
         probability > 0.0 && !self.is_quiet() && self.rng.f64() < probability
     }
@@ -375,36 +428,41 @@ impl World {
     fn handle(&mut self, event: Event) {
         match event {
             // A request in the network arrives even if its sender is gone.
-            Event::Arrive { node, life, flight, answered, request } => {
-                self.arrive(node, life, flight, &request, answered);
+            Event::Arrive { node, incarnation, request_id, gets_response, request } => {
+                self.arrive(node, incarnation, request_id, &request, gets_response);
             }
-            Event::Effect { acquisition, token } => self.effect(acquisition, token),
-            Event::Fault(fault) => self.fault(fault),
-            Event::Fence(event) => self.fence_event(event),
-            Event::Undamage => self.store.malformed = false,
+            Event::Effect { acquisition, fencing_token } => self.apply_effect(acquisition, fencing_token),
+            Event::Fault(fault) => self.inject(fault),
+            Event::Fence(event) => self.on_fence_event(event),
+            Event::Undamage => self.store.is_malformed = false,
             Event::FinalCrash => self.final_crash(),
             Event::Repair => self.repair(),
-            Event::Instruct(instruction) => self.instructed(&instruction),
+            Event::Instruct(instruction) => self.apply_instruction(&instruction),
             Event::Resume => self.resume(),
-            Event::Nag => self.nag(),
+            Event::NominateNobody => self.nominate_nobody(),
             Event::CallerArrives => self.caller_arrives(),
             Event::CallerDrops { node, caller } => self.caller_drops(node, caller),
-            Event::Will { node, write } => self.execute_will(node, &write),
+            Event::CrashRelease { node, write } => self.apply_crash_release(node, &write),
             Event::ThirdPartyActs(index) => self.third_party_acts(index),
             Event::ThirdPartyArrive(index, request) => self.third_party_arrive(index, *request),
-            Event::ThirdPartyAnswer(index, answer) => self.third_party_answer(index, answer.0, answer.1),
-            Event::Answer { node, life, .. }
-            | Event::Work { node, life, .. }
-            | Event::Restart { node, life }
-            | Event::Start { node, life } => {
-                let paused_until = self.nodes[node].paused_until;
-                if self.nodes[node].life != life {
+            Event::ThirdPartyResponse(index, exchange) => {
+                let (request, response) = *exchange;
+                self.on_third_party_response(index, request, response);
+            }
+            Event::Response { node, incarnation, .. }
+            | Event::Work { node, incarnation, .. }
+            | Event::Restart { node, incarnation }
+            | Event::Start { node, incarnation } => {
+                if self.nodes[node].incarnation != incarnation {
                     return;
                 }
+
+                let paused_until = self.nodes[node].paused_until;
                 if paused_until > self.now {
-                    return self.queue.push(paused_until, event);
+                    self.queue.push(paused_until, event);
+                } else {
+                    self.receive(node, event);
                 }
-                self.receive(node, event);
             }
         }
     }
@@ -412,9 +470,12 @@ impl World {
     /// An event reaches a running node.
     fn receive(&mut self, node: usize, event: Event) {
         match event {
-            Event::Answer { flight, answer, .. } => self.attempt_answered(node, flight, answer),
-            // The state machines are not involved.
-            Event::Work { acquisition, .. } => return self.work(node, acquisition),
+            Event::Response { request_id, response, .. } => self.on_attempt_response(node, request_id, response),
+            Event::Work { acquisition, .. } => {
+                // A step of the work changes no state machine, so there is nothing to drive.
+                self.work(node, acquisition);
+                return;
+            }
             Event::Restart { .. } => self.restart(node),
             Event::Start { .. } => self.step_start(node),
             _ => {}
@@ -423,32 +484,38 @@ impl World {
     }
 
     /// One of a node's timers has fired.
-    fn timer(&mut self, index: usize) {
+    fn on_timer(&mut self, index: usize) {
         let now = self.now;
         let node = &mut self.nodes[index];
-        if let Some(flight) = node.overdue(now) {
-            let id = flight.id;
-            if flight.over <= now {
-                self.answer(index, id, None);
-            } else {
-                return self.attempt_again(index, id);
+
+        if let Some(in_flight) = node.due_request(now) {
+            let request_id = in_flight.id;
+            if now < in_flight.times_out_at {
+                // Further attempts happen inside the SDK, where the state machines do not see them.
+                self.attempt_again(index, request_id);
+                return;
             }
+            self.complete_request(index, request_id, None);
         } else if node.timers.compare <= now {
             node.timers.compare = NEVER;
             self.compare_clock(index);
         } else {
             node.timers.wake = NEVER;
         }
+
         self.drive(index);
     }
 
     fn restart(&mut self, index: usize) {
-        // The first client of a lock has found so many keys new that it claims this one without a read.
-        let optimistic_claims = &mut self.nodes[index].memory.all_keys.optimistic_claims;
-        while index == 0 && !optimistic_claims.are_enabled() {
-            optimistic_claims.found(true);
+        // Node 0 models a client that has found so many keys without a record that it claims a lock without a read.
+        if index == 0 {
+            let optimistic_claims = &mut self.nodes[index].memory.all_keys.optimistic_claims;
+            while !optimistic_claims.are_enabled() {
+                optimistic_claims.found(true);
+            }
         }
-        if self.scenario.prepares {
+
+        if self.scenario.has_startup {
             self.begin_start(index);
         } else {
             self.add_standing_caller(index, ClaimBackoff::default(), Duration::ZERO);
@@ -456,12 +523,19 @@ impl World {
         self.trace(index, || "starts".into());
     }
 
-    /// How long it lets other candidates go first.
-    fn delay(&self, index: usize) -> Duration {
+    /// How long the node lets other candidates claim first. Three mutants lengthen this delay, to break I6.
+    fn claim_delay(&self, index: usize) -> Duration {
         let lease = self.nodes[index].timing.lease();
-        let broken =
-            [(Mutant::WaitsHalfAgain, lease / 2), (Mutant::WaitsTwice, lease), (Mutant::WaitsThrice, lease * 2)];
-        let more: Duration = broken.into_iter().filter(|(mutant, _)| on(*mutant)).map(|(_, more)| more).sum();
-        self.scenario.settings[index].delay + more
+        let mut delay = self.scenario.settings[index].delay;
+        if on(Mutant::WaitsHalfAgain) {
+            delay += lease / 2;
+        }
+        if on(Mutant::WaitsTwice) {
+            delay += lease;
+        }
+        if on(Mutant::WaitsThrice) {
+            delay += lease * 2;
+        }
+        delay
     }
 }

@@ -1,227 +1,295 @@
-//! What must hold, at every step.
+//! The checks of invariants (I1 …) and rules (R1 …), by their numbers in `docs/internals/rules.md`.
+//!
+//! A failed check ends the run, with a message that begins with that number. Some checks are not in this file, but
+//! beside the event that could break them:
+//!
+//! | number | what must hold | checked in |
+//! | --- | --- | --- |
+//! | I1 | at most one holder is valid | `check`, `check_takeover`, `term.rs` |
+//! | I2 | fencing tokens strictly increase | `check_fencing_token` |
+//! | I3 | no overwritten version recurs | `../store.rs` |
+//! | I4 | a fenced resource accepts no older term | `outside.rs`, `fence.rs` |
+//! | I5 | nothing is released while work runs | `driver.rs`, `release.rs`, `crash_release.rs` |
+//! | I6 | a candidate leads soon after the faults, and stays | `check_liveness` |
+//! | I7 | requests stay within their budget | `check_budget`, `check_calm_budget` |
+//! | I10, I11 | operators' requests and pauses are obeyed exactly | `operator.rs` |
+//! | I12 | one queued caller reads and claims at a time | `check_turn`, `check_queue` |
 
 use super::*;
 use crate::protocol::OVERLOADED_AFTER;
 use crate::record::is_instructed;
 use crate::simulator::node::{Awaits, Caller};
 
-/// I7: how many requests a node may send besides polls and heartbeats, for each of its terms.
-const PER_TERM: u64 = 12;
-/// I7: the same for each announced end, since followers poll urgently then.
-const PER_END: u64 = 20;
-/// I7: the early reads of a waiter for a lock, for each holder, until they are nearly as rare as polls.
-const PER_HOLDER: u64 = 70;
-/// How late a timer may fire, and the keeper's comparison after a suspend.
-const LATE: u64 = 2_000_000;
+/// I7: how many requests a node may send for each of its terms and callers, besides polls and heartbeats.
+const REQUESTS_PER_TERM: u64 = 12;
+/// I7: how many further requests a node may send for each announced end, because followers read more often then.
+const REQUESTS_PER_ANNOUNCED_END: u64 = 20;
+/// I7: how many early reads a waiter for a lock may send for each holder, before they are nearly as rare as polls.
+const EARLY_READS_PER_HOLDER: u64 = 70;
 
 impl World {
-    /// Whether the theorem's assumptions hold: clocks are within their bounds, and only this protocol writes the
-    /// record.
-    pub(super) fn is_sheltered(&self) -> bool {
-        self.scenario.judged == Judged::Everything && !self.scenario.has_operator()
+    /// Runs the checks that apply after every event: I1, and I6 once the faults have stopped.
+    pub(super) fn check(&mut self) {
+        self.check_exclusion();
+
+        // Nodes that take turns with a lock have no lasting leader.
+        if self.is_quiet() && self.scenario.turn.is_none() {
+            self.check_liveness();
+        }
     }
 
-    /// I1, as the theorem states it: no other acquisition is applied while a holder's work may still run.
-    pub(super) fn check_takeover(&mut self, by: Option<Acquisition>) {
+    /// Whether this run meets the assumptions of I1: clocks drift within their bounds (A4), and no operator overwrites
+    /// the record (A6).
+    pub(super) fn exclusion_is_promised(&self) -> bool {
+        self.scenario.judged == Judged::Everything && !self.scenario.operator_writes_record()
+    }
+
+    /// I1: at most one holder is valid now.
+    fn check_exclusion(&mut self) {
+        let mut valid = usize::from(self.third_party_is_valid());
+        let mut valid_with_failed_clock = 0;
+        for node in self.nodes.iter().filter(|node| node.is_valid(self.now)) {
+            valid += 1;
+            valid_with_failed_clock += usize::from(node.clock_has_failed());
+        }
+
+        // A node whose clock stopped or went back breaks assumption A5, so only the fence protects from its work. All
+        // other holders must still exclude each other.
+        if valid - valid_with_failed_clock > 1 && self.exclusion_is_promised() {
+            self.fail(format!("I1: {valid} valid holders"));
+        }
+
+        let has_excused_overlap = valid > 1 && valid_with_failed_clock > 0;
+        if has_excused_overlap && !self.has_excused_overlap {
+            self.stats.counts.exclusion_lost_to_hypervisor += 1;
+        }
+        self.has_excused_overlap = has_excused_overlap;
+    }
+
+    /// I1: the store applies no claim while the work of another holder may still run. This is stricter than
+    /// `check_exclusion`, because work may drain after its validity. `claimant` is `None` for a third-party client.
+    pub(super) fn check_takeover(&mut self, claimant: Option<Acquisition>) {
         for index in 0..self.nodes.len() {
             let node = &self.nodes[index];
             let local = node.clock.local(self.now);
-            let is_other = node.leasing().is_some_and(|leasing| Some(leasing.acquisition) != by);
-            if let Some(until) = node.untouchable_until().filter(|until| is_other && local < *until)
-                && self.is_sheltered()
+            let is_other_holder = node.leasing().is_some_and(|leasing| Some(leasing.acquisition) != claimant);
+            if let Some(until) = node.protected_until()
+                && is_other_holder
+                && local < until
+                && self.exclusion_is_promised()
             {
                 self.fail(format!("I1: taken over from node {index} at {local:?}, whose work may run until {until:?}"));
             }
         }
-        if self.has_survivor(by) && self.is_sheltered() {
+
+        self.forget_ended_orphans();
+        let has_other_orphan = self.orphans.iter().any(|orphan| Some(orphan.acquisition) != claimant);
+        if has_other_orphan && self.exclusion_is_promised() {
             self.fail("I1: taken over from a dead process whose work still runs".into());
         }
-        if self.third_party_is_valid() && by.is_some() && self.is_sheltered() {
+
+        if self.third_party_is_valid() && claimant.is_some() && self.exclusion_is_promised() {
             self.fail("I1: taken over from a third-party client that still believes in its lease".into());
         }
     }
 
-    /// R7: no claim is applied after its refusal or its confirmed release. That needs a record that stays readable.
-    pub(super) fn check_not_given_up(&mut self, by: Option<Acquisition>) {
-        let stays = !self.scenario.forgets() && !self.scenario.has(Fault::Damage);
-        if let Some(by) = by.filter(|by| stays && self.given_up.contains(by)) {
-            self.fail(format!("R7: the claim of acquisition {by} was applied after its end"));
+    /// R7: a late copy of a claim is not applied after the claim's refusal or its confirmed release.
+    pub(super) fn check_not_given_up(&mut self, claimant: Option<Acquisition>) {
+        // The rule holds only for a record that is never deleted and stays readable.
+        if self.scenario.may_lose_record() || self.scenario.has(Fault::Damage) {
+            return;
+        }
+
+        if let Some(claimant) = claimant
+            && self.given_up.contains(&claimant)
+        {
+            self.fail(format!("R7: the claim of acquisition {claimant} was applied after its end"));
         }
     }
 
-    /// I2: tokens rise in the order in which the store applied the acquisitions.
-    pub(super) fn check_token(&mut self, token: u64) {
-        let counted = self.scenario.has_tokens() || on(Mutant::TokenInDeletedRecord);
-        if counted && token <= self.last_token {
-            self.fail(format!("I2: token {token} after {}", self.last_token));
+    /// I2: fencing tokens rise in the order in which the store applied the claims.
+    pub(super) fn check_fencing_token(&mut self, fencing_token: u64) {
+        let must_rise = self.scenario.fencing_tokens_rise() || on(Mutant::TokenInDeletedRecord);
+        if must_rise && fencing_token <= self.last_fencing_token {
+            self.fail(format!("I2: token {fencing_token} after {}", self.last_fencing_token));
         }
-        self.last_token = token;
+        self.last_fencing_token = fencing_token;
     }
 
-    /// R3 and R4, from outside: compares what a refusal showed with what the holder concluded.
+    /// R3 and R4, for a write that was refused by a version of the same acquisition. The holder must not conclude that
+    /// it has lost the record (R4), and the condition must have accepted the holder's two previous writes (R3).
     pub(super) fn check_refusal(&mut self, index: usize, write: &Write, seen: &ReadResult) {
         let Some(leasing) = self.nodes[index].leasing() else { return };
-        let phase = leasing.holder.phase();
-        let (acquisition, stopped) = (leasing.acquisition, leasing.stopped);
         let ReadResult::Record(found) = seen else { return };
-        // A write can only name versions that were sent before it.
-        let sent = |version: &Version| leasing.attempted.iter().position(|attempted| attempted == version);
-        let back = sent(&write.version).zip(sent(&found.version)).and_then(|(this, other)| this.checked_sub(other));
-        // Where records are deleted, a late claim may create the record again. It belongs to no term, and lasts for one
-        // lease.
-        if self.store.author_of(&found.version) != Some(acquisition)
-            || found.released
-            || self.scenario.forgets()
-            || stopped.is_some()
-        {
+
+        let is_own_record = self.store.author_of(&found.version) == Some(leasing.acquisition) && !found.released;
+        // Where records are deleted, a late claim may create the record again. Such a record has a version of this
+        // acquisition, but belongs to no term.
+        if !is_own_record || self.scenario.may_lose_record() || leasing.clock_failed_at.is_some() {
             return;
         }
         self.stats.counts.adopted += 1;
-        let gone =
-            matches!(phase, Phase::Lost(Loss::TakenOver) | Phase::Refused | Phase::Ended(ReleaseOutcome::AlreadyGone));
-        if gone {
+
+        // `None` if the found version was sent after the refused write, whose condition could not list it then.
+        let position = |version: &Version| leasing.attempted.iter().position(|attempted| attempted == version);
+        let writes_back = match (position(&write.version), position(&found.version)) {
+            (Some(refused), Some(found)) => refused.checked_sub(found),
+            _ => None,
+        };
+
+        let phase = leasing.holder.phase();
+        if matches!(phase, Phase::Lost(Loss::TakenOver) | Phase::Refused | Phase::Ended(ReleaseOutcome::AlreadyGone)) {
             self.fail(format!("R4: node {index} gave up on a record of its own: {found:?}, {phase:?}"));
         }
-        if back.is_some_and(|back| (1..=2).contains(&back)) && !is_instructed(write, found) {
+        if matches!(writes_back, Some(1..=2)) && !is_instructed(write, found) {
             self.fail(format!("R3: node {index} was refused because of its own latest writes: {write:?}"));
         }
     }
 
-    /// I12: of the callers that one client has queued for a lock, one reads and claims at a time. That is the earliest
-    /// one, until callers give up. A later one may go first only if it has a limit.
+    /// I12: of the callers that one client has queued for a lock, only one reads and claims at a time. It must be the
+    /// earliest caller, unless the queue is overloaded or this caller has a time limit.
+    ///
+    /// `place` is the position in `Node::callers` of the caller that is about to read or claim.
     pub(super) fn check_turn(&mut self, index: usize, place: usize) {
         let node = &self.nodes[index];
-        let Some(ticket) = node.callers[place].campaign.ticket() else { return };
-        let has_limit = node.callers[place].campaign.deadline().is_some();
-        let is_in_order = node.gave_up < u64::from(OVERLOADED_AFTER) && !has_limit;
-        let is_ahead = |other: &Caller| match other.campaign.ticket() {
-            Some(other) if other == ticket => false,
-            theirs => other.awaits == Awaits::Answer || (is_in_order && theirs < Some(ticket)),
+        let campaign = &node.callers[place].campaign;
+        let Some(ticket) = campaign.ticket() else { return };
+
+        let is_overloaded = node.gave_up >= u64::from(OVERLOADED_AFTER);
+        let must_be_earliest = !is_overloaded && campaign.deadline().is_none();
+        let is_ahead = |other: &Caller| {
+            let other_ticket = other.campaign.ticket();
+            if other_ticket == Some(ticket) {
+                return false;
+            }
+            other.awaits == Awaits::Response || (must_be_earliest && other_ticket < Some(ticket))
         };
+
         if node.queued().any(is_ahead) {
             self.fail(format!("I12: a caller of node {index} goes before its turn"));
         }
     }
 
-    /// I12: and they do not all sleep until somebody wakes them.
+    /// I12: at least one queued caller has a timer or a request in flight. Otherwise the queue would sleep forever.
     pub(super) fn check_queue(&mut self, index: usize) {
         let node = &self.nodes[index];
-        if node.queued().next().is_some() && node.queued().all(|caller| caller.awaits == Awaits::Time(None)) {
+        let has_queue = node.queued().next().is_some();
+        if has_queue && node.queued().all(|caller| caller.awaits == Awaits::Time(None)) {
             self.fail(format!("I12: no caller of node {index} was woken"));
         }
     }
 
-    /// After every event.
-    pub(super) fn check(&mut self) {
-        let now = self.now;
-        let (mut valid, mut stopped) = (usize::from(self.third_party_is_valid()), 0);
-        for node in self.nodes.iter().filter(|node| node.is_valid(now)) {
-            valid += 1;
-            stopped += usize::from(node.clock_stopped());
-        }
-        // A5 does not hold for a node whose clock stopped: only the fence protects from it. All others exclude each
-        // other.
-        if valid - stopped > 1 && self.is_sheltered() {
-            self.fail(format!("I1: {valid} valid holders"));
-        }
-        let several = valid > 1 && stopped > 0;
-        self.stats.counts.exclusion_lost_to_hypervisor += u64::from(several && !self.several_valid);
-        self.several_valid = several;
-        // Nodes that take turns have no lasting leader.
-        if now >= self.quiet && self.scenario.turn.is_none() {
-            self.check_liveness(now);
-        }
-    }
-
-    /// R9: the token of a running process is cancelled at the end of its validity; after a suspend, at the keeper's
-    /// next comparison.
+    /// R9: the cancellation token fires when the validity ends, or as soon after that as the process runs again.
     pub(super) fn check_cancelled_in_time(&mut self, index: usize, valid_until: u64) {
         let node = &self.nodes[index];
-        let from = valid_until.max(node.paused_until);
-        // Timers are as late as the suspend was long, until the keeper has compared the clock.
-        let compared = if node.suspended_until > 0 { node.suspended_until + COMPARE_EVERY } else { 0 };
-        if self.now > from.max(compared) + LATE {
-            self.fail(format!("R9: node {index} was cancelled {} ns after the end of its validity", self.now - from));
+        let due = valid_until.max(node.paused_until);
+        // A suspend delays the timers by its length, until the keeper next compares them with the clock.
+        let compared_by = if node.suspended_until > 0 { node.suspended_until + COMPARE_EVERY } else { 0 };
+
+        if self.now > due.max(compared_by) + MAX_TIMER_DELAY {
+            self.fail(format!("R9: node {index} was cancelled {} ns after the end of its validity", self.now - due));
         }
     }
 
-    /// R7: work does not drain for longer than it may.
+    /// R7: the term stops waiting for work at the drain timeout, or at the hard deadline after a forced end.
     pub(super) fn check_drain(&mut self, index: usize, now: Moment) {
         let Some(leasing) = self.nodes[index].leasing() else { return };
-        let Some(held) = leasing.held.as_ref().filter(|held| held.working && Term::is_draining(&leasing.holder)) else {
-            return;
-        };
-        if held.drain_until.is_none_or(|until| now >= until) {
+        let Some(held) = &leasing.held else { return };
+
+        let is_draining = held.is_working && Term::is_draining(&leasing.holder);
+        if is_draining && held.drain_until.is_none_or(|until| now >= until) {
             self.fail(format!("R7: the work of node {index} drains past its bound"));
         }
     }
 
-    /// I6: there is a leader by now, and a healthy leader stays.
-    fn check_liveness(&mut self, now: u64) {
-        let leader = self.nodes.iter().find(|node| node.is_valid(now)).and_then(|node| node.leasing());
-        let leader = leader.map(|leasing| leasing.acquisition);
-        if leader.is_some() && !self.recovered {
-            self.recovered = true;
-            let (took, bound) = (now - self.quiet, self.led_from - self.quiet);
+    /// I6: from the liveness bound on there is a leader, and always the same one.
+    fn check_liveness(&mut self) {
+        let valid_node = self.nodes.iter().find(|node| node.is_valid(self.now));
+        let leader = valid_node.and_then(Node::leasing).map(|leasing| leasing.acquisition);
+
+        if leader.is_some() && !self.has_recovered {
+            self.has_recovered = true;
+            let took = self.now - self.quiet_from;
+            let bound = self.led_from - self.quiet_from;
             self.stats.recovery.note(took);
             self.stats.worst_recovery = took.saturating_mul(1_000_000) / bound.max(1);
         }
-        if now < self.led_from {
-            self.nodes.iter_mut().for_each(|node| node.unsettled_requests = node.requests);
+
+        if self.now < self.led_from {
+            for node in &mut self.nodes {
+                node.requests_before_calm = node.requests;
+            }
             return;
         }
-        match (leader, self.steady) {
+
+        match (leader, self.steady_leader) {
             (None, _) => self.fail("I6: there is no leader although all faults have stopped".into()),
             (Some(leader), Some(steady)) if leader != steady => {
                 self.fail(format!("I6: a healthy leader was replaced: {steady} by {leader}"));
             }
-            (leader, _) => self.steady = leader,
+            (leader, _) => self.steady_leader = leader,
         }
     }
 
-    /// I7: how many reads more than polls a node may send for each holder of a lock.
+    /// I7: how many reads a node may send besides its polls, for each holder of a lock.
     fn early_reads(&self) -> u64 {
-        if self.scenario.locks && self.scenario.phase_locked { PER_HOLDER } else { 0 }
+        if self.scenario.locks && self.scenario.phase_locked { EARLY_READS_PER_HOLDER } else { 0 }
     }
 
-    /// I7: once nothing fails any more, nodes send only polls and heartbeats.
+    /// I7: from the liveness bound to the end of the run, nodes send only polls and heartbeats.
     pub(super) fn check_calm_budget(&mut self) {
-        // With a slow store, overdue heartbeats and reads that search for them fall together now and then.
+        // A slow store is never calm: heartbeats are overdue now and then, and followers send more reads to find them.
         if self.scenario.responses_late.end > 0 {
             return;
         }
+
+        let calm_time = self.end.saturating_sub(self.led_from);
         for index in 0..self.nodes.len() {
             let node = &self.nodes[index];
-            let calm = |period: Duration| self.end.saturating_sub(self.led_from) / node.clock.span(period).max(1);
-            let heartbeats = calm(node.timing.heartbeat()) + 2;
-            // A follower may read earlier than it would poll, for a while.
-            let polls = calm(self.scenario.period(node.timing.poll()));
-            // The waiter of a lock pauses for two thirds of a poll period, and reads after each heartbeat.
-            let of_waiter = if self.early_reads() > 0 { polls / 2 + heartbeats + self.early_reads() } else { 0 };
-            let reads = polls + 10 + of_waiter;
-            // The holder of a lock has both if another of its callers waits.
-            let due = heartbeats * u64::from(node.leasing.is_some()) + reads * u64::from(!node.callers.is_empty());
-            let settled = node.requests - node.unsettled_requests;
-            if settled > due {
-                self.fail(format!("I7: node {index} sent {settled} requests in a calm time, {due} were due"));
+            let times_in_calm = |interval: Duration| calm_time / node.clock.span(interval).max(1);
+            let heartbeats = times_in_calm(node.timing.heartbeat()) + 2;
+            let polls = times_in_calm(self.scenario.read_interval(node.timing.poll()));
+
+            // A waiter for a lock pauses for only two thirds of a poll interval, and also reads after each heartbeat.
+            let waiter_reads = if self.early_reads() > 0 { polls / 2 + heartbeats + self.early_reads() } else { 0 };
+            // Ten more, because a follower may read earlier than it would poll, for a while.
+            let reads = polls + 10 + waiter_reads;
+
+            // The holder of a lock sends both heartbeats and reads if another caller of the same node waits.
+            let mut due = 0;
+            if node.leasing.is_some() {
+                due += heartbeats;
+            }
+            if !node.callers.is_empty() {
+                due += reads;
+            }
+
+            let sent = node.requests - node.requests_before_calm;
+            if sent > due {
+                self.fail(format!("I7: node {index} sent {sent} requests in a calm time, {due} were due"));
             }
         }
     }
 
-    /// I7: no node sends more than its timing allows: polls or heartbeats, retries at a quarter of a heartbeat, and
-    /// more reads around an announced end.
+    /// I7: over the whole run, with its faults, no node sends more requests than its timing allows. The budget covers
+    /// polls, writes that are retried after a quarter of a heartbeat, and further reads around each announced end.
     pub(super) fn check_budget(&mut self) {
         for index in 0..self.nodes.len() {
             let node = &self.nodes[index];
-            let timings = [Some(node.timing), Some(self.scenario.settings[index].timing), self.scenario.rollout];
-            let fastest = |timing: Timing| self.scenario.period(timing.poll()).min(timing.heartbeat() / 4) / 2;
-            let fastest = timings.into_iter().flatten().map(fastest).min().unwrap_or_default();
             let counts = &self.stats.counts;
-            // Whoever is asked to step down may announce it.
-            let often =
-                PER_TERM * (node.terms + node.calls) + PER_END * (counts.announced + counts.asked + counts.accepted);
-            let allowed = self.end / nanos(fastest).max(1) + often + 50;
-            let allowed = allowed + self.early_reads() * (counts.terms + u64::from(node.life) + 1);
+
+            // After a rollout, the node may have run with any of these timings.
+            let timings = [Some(node.timing), Some(self.scenario.settings[index].timing), self.scenario.rollout];
+            let interval = |timing: Timing| self.scenario.read_interval(timing.poll()).min(timing.heartbeat() / 4) / 2;
+            let shortest_interval = timings.into_iter().flatten().map(interval).min().unwrap_or_default();
+            let periodic = self.end / nanos(shortest_interval).max(1);
+
+            let for_terms = REQUESTS_PER_TERM * (node.terms + node.calls);
+            // A leader that is asked to step down may announce its end too.
+            let for_ends = REQUESTS_PER_ANNOUNCED_END * (counts.announced + counts.asked + counts.accepted);
+            let for_holders = self.early_reads() * (counts.terms + u64::from(node.incarnation) + 1);
+            let allowed = periodic + for_terms + for_ends + for_holders + 50;
+
             let requests = node.requests;
             if requests > allowed {
                 self.fail(format!("I7: node {index} sent {requests} requests, {allowed} are allowed"));

@@ -1,15 +1,15 @@
-//! Fence records: the read before a claim, the seal after it, and what must hold of both.
+//! The fence record: the read before a claim, the seal after it, and the check of I4 for fenced transactions.
 //!
-//! The rule is the real one, `protocol/seal.rs`. The network loses, delays and repeats these requests like all others.
+//! The real [`Sealing`] decides. The network loses, delays and duplicates these requests like all others.
 
 use super::*;
 use crate::client::Failed;
 use crate::protocol::{SealOutcome, SealStep, Sealing};
-use crate::simulator::fence::{FenceAnswer, FenceRequest, Token};
-use crate::simulator::node::{Awaits, Seal};
+use crate::simulator::fence::{FenceRecord, FenceRequest, FenceResponse};
+use crate::simulator::node::{Awaits, Seal, SealWrite};
 
 impl World {
-    /// Returns the number of the request.
+    /// Sends a read of the fence record, and returns the request's id.
     pub(super) fn read_fence(&mut self, index: usize) -> u64 {
         self.send_to_fence(index, FenceRequest::Read)
     }
@@ -18,185 +18,220 @@ impl World {
         let validity = self.nodes[index].timing.validity();
         let Some(leasing) = self.nodes[index].leasing_mut() else { return };
         let sealing = Sealing::new(leasing.holder.fencing_token(), seen, now, validity);
-        leasing.seal = Some(Seal { sealing, flight: None, written: None });
+        leasing.seal = Some(Seal { sealing, request_id: None, last_write: None });
     }
 
-    /// Does what the seal of a claim asks for. Returns its result once it has one.
+    /// Executes one step of the seal, if the node's claim has one. Returns the seal's result once it is known.
     pub(super) fn step_seal(&mut self, index: usize, now: Moment) -> Option<Result<(), Failed>> {
         let Leasing { seal: Some(seal), holder, acquisition, .. } = self.nodes[index].leasing_mut()? else {
             return None;
         };
         holder.expire(now);
-        match seal.sealing.step(now) {
-            _ if holder.phase() != Phase::Holding => return Some(Err(Failed::NO_ANSWER)),
-            _ if seal.flight.is_some() => {}
-            SealStep::Done(token) => {
-                holder.set_fencing_token(token);
-                self.fence.sealed.insert(*acquisition, token);
+
+        let step = seal.sealing.step(now);
+        if holder.phase() != Phase::Holding {
+            return Some(Err(Failed::NO_ANSWER));
+        }
+        if seal.request_id.is_some() {
+            return None;
+        }
+
+        match step {
+            SealStep::Done(fencing_token) => {
+                holder.set_fencing_token(fencing_token);
+                self.fence.sealed.insert(*acquisition, fencing_token);
                 return Some(Ok(()));
             }
             SealStep::Renew if seal.sealing.wants_renewal() => holder.renew_now(now),
             SealStep::Renew => {}
             SealStep::GiveUp => return Some(Err(Failed::NO_ANSWER)),
             SealStep::Exhausted => return Some(Err(Failed::NEEDS_OPERATOR)),
-            SealStep::Seal { fencing_token: token, seen } => {
-                if seal.written.is_none_or(|(expected, _)| expected != seen) {
-                    self.fence.seals += 1;
-                    seal.written = Some((seen, self.fence.seals));
-                }
-                let (seal, by) = (seal.written.map_or(0, |(_, seal)| seal), *acquisition);
-                let flight = self.send_to_fence(index, FenceRequest::Seal { token, seen, seal, by });
-                self.nodes[index].leasing_mut()?.seal.as_mut()?.flight = Some(flight);
+            SealStep::Seal { fencing_token, seen } => {
+                let seal_id = match seal.last_write {
+                    Some(repeated) if repeated.seen == seen => repeated.seal_id,
+                    _ => {
+                        self.fence.seals += 1;
+                        self.fence.seals
+                    }
+                };
+                seal.last_write = Some(SealWrite { seen, seal_id });
+
+                let request = FenceRequest::Seal { fencing_token, seen, seal_id, by: *acquisition };
+                let request_id = self.send_to_fence(index, request);
+                self.nodes[index].seal_mut()?.request_id = Some(request_id);
             }
         }
         None
     }
 
-    /// A write of this version is being sent, or an answer has shown it in the lock's record (`found`).
-    pub(super) fn seal_notes_version(&mut self, index: usize, version: &Version, found: bool) {
-        if let Some(Leasing { seal: Some(Seal { sealing, .. }), .. }) = self.nodes[index].leasing_mut() {
-            if found { sealing.on_version_seen(version) } else { sealing.on_write_sent(version) }
-        }
-    }
+    /// Tells the node's seal which version a response has shown in the lock's record, unless the record is released.
+    pub(super) fn show_response_to_seal(&mut self, index: usize, request: &Request, response: Option<&StoreResponse>) {
+        let Some(seal) = self.nodes[index].seal_mut() else { return };
+        let Some(response) = response else { return };
 
-    /// What an answer from the lock's record proves for the seal.
-    pub(super) fn seal_answered(&mut self, index: usize, request: &Request, answer: Option<&Answer>) {
-        match (request, answer) {
-            (Request::Write(write), Some(Answer::Write(Response::Applied))) => {
-                self.seal_notes_version(index, &write.version, true);
+        match (request, response) {
+            (Request::Write(write), StoreResponse::Write(Response::Applied)) => {
+                seal.sealing.on_version_seen(&write.version);
             }
             (
                 _,
-                Some(
-                    Answer::Write(Response::Refused(ReadResult::Record(found)))
-                    | Answer::Read(ReadResult::Record(found)),
-                ),
-            ) if !found.released => {
-                self.seal_notes_version(index, &found.version, true);
-            }
+                StoreResponse::Write(Response::Refused(ReadResult::Record(found)))
+                | StoreResponse::Read(ReadResult::Record(found)),
+            ) if !found.released => seal.sealing.on_version_seen(&found.version),
             _ => {}
         }
     }
 
+    /// Puts a request to the fence record on the network, and returns its id.
     fn send_to_fence(&mut self, node: usize, request: FenceRequest) -> u64 {
-        self.fence.flights += 1;
-        let (flight, life) = (self.fence.flights, self.nodes[node].life);
+        self.fence.requests += 1;
+        let request_id = self.fence.requests;
+        let incarnation = self.nodes[node].incarnation;
         self.trace(node, || format!("sends to the fence record {request:?}"));
-        // Instead of further attempts, a request without an answer fails here, and is repeated as it is.
+
+        // The SDK's further attempts are not modelled here. A request without a response fails at the operation
+        // timeout, and its sender repeats it.
         let sender = &self.nodes[node];
-        let timeout = self.now + sender.clock.span(sender.timing.operation_timeout());
-        let failed = FenceEvent::Answer { node, life, flight, answer: FenceAnswer::Failed };
-        self.queue.push(timeout, Event::Fence(failed));
-        let (lose, duplicate, old) = (self.scenario.lose_request, self.scenario.duplicate, self.scenario.old_duplicate);
-        if self.nodes[node].requests_cut_until > self.now || self.happens(lose) {
-            return flight;
+        let times_out_at = self.now + sender.clock.span(sender.timing.operation_timeout());
+        let timeout = FenceEvent::Response { node, incarnation, request_id, response: FenceResponse::Failed };
+        self.queue.push(times_out_at, Event::Fence(timeout));
+
+        let is_lost = self.nodes[node].requests_cut_until > self.now || self.happens(self.scenario.lose_request);
+        if is_lost {
+            return request_id;
         }
-        if self.happens(duplicate) {
-            let mut at = self.delayed();
-            if self.happens(old) {
-                let late = at + self.rng.u64(0..8 * nanos(self.nodes[node].timing.lease()));
-                at = late.min(self.quiet.max(at));
+
+        let arrival =
+            |gets_response| Event::Fence(FenceEvent::Arrive { node, incarnation, request_id, gets_response, request });
+        if self.happens(self.scenario.duplicate) {
+            let mut at = self.arrival_time();
+            if self.happens(self.scenario.old_duplicate) {
+                at = self.old_duplicate_time(node, at);
             }
-            self.queue.push(at, Event::Fence(FenceEvent::Arrive { node, life, flight, answered: false, request }));
+            self.queue.push(at, arrival(false));
         }
-        let at = self.delayed();
-        self.queue.push(at, Event::Fence(FenceEvent::Arrive { node, life, flight, answered: true, request }));
-        flight
+
+        let at = self.arrival_time();
+        self.queue.push(at, arrival(true));
+        request_id
     }
 
-    pub(super) fn fence_event(&mut self, event: FenceEvent) {
+    pub(super) fn on_fence_event(&mut self, event: FenceEvent) {
         match event {
-            FenceEvent::Arrive { node, life, flight, answered, request } => {
-                let throttle = self.scenario.throttle;
+            FenceEvent::Arrive { node, incarnation, request_id, gets_response, request } => {
                 let is_write = matches!(request, FenceRequest::Seal { .. });
-                let throttled = is_write && self.writes_refused.contains(&self.now);
-                let denied = throttled || self.is_denied(node, is_write);
-                let refuses = denied || self.outage.contains(&self.now) || self.happens(throttle);
-                let answer = if refuses { FenceAnswer::Failed } else { self.apply_to_fence(node, request) };
-                let lose = self.scenario.lose_response;
-                let is_received = answered && self.nodes[node].responses_cut_until <= self.now;
-                if is_received && !self.happens(lose) {
-                    let at = self.delayed();
-                    self.queue.push(at, Event::Fence(FenceEvent::Answer { node, life, flight, answer }));
+                let fails = self.is_denied(node, is_write) || self.store_fails(is_write);
+                let response = if fails { FenceResponse::Failed } else { self.apply_to_fence(node, request) };
+
+                if !gets_response || self.nodes[node].responses_cut_until > self.now {
+                    return;
+                }
+                if !self.happens(self.scenario.lose_response) {
+                    let at = self.arrival_time();
+                    self.queue.push(at, Event::Fence(FenceEvent::Response { node, incarnation, request_id, response }));
                 }
             }
-            FenceEvent::Answer { node, life, flight, answer } => {
-                let until = self.nodes[node].paused_until;
-                if self.nodes[node].life != life {
-                } else if until > self.now {
-                    self.queue.push(until, Event::Fence(event));
-                } else if self.fence_read_succeeded(node, flight, answer) {
+            FenceEvent::Response { node, incarnation, request_id, response } => {
+                if self.nodes[node].incarnation != incarnation {
+                    return;
+                }
+                let paused_until = self.nodes[node].paused_until;
+                if paused_until > self.now {
+                    self.queue.push(paused_until, Event::Fence(event));
+                    return;
+                }
+
+                let was_awaited = self.on_fence_response(node, request_id, response);
+                if was_awaited {
                     self.drive(node);
                 }
             }
         }
     }
 
-    fn apply_to_fence(&mut self, node: usize, request: FenceRequest) -> FenceAnswer {
+    /// Executes a request. A seal is applied if the record has the fencing token that the seal has seen, or if the
+    /// record already has this very seal.
+    fn apply_to_fence(&mut self, node: usize, request: FenceRequest) -> FenceResponse {
         let record = self.fence.record;
-        let current = record.map(|record| record.token);
-        let FenceRequest::Seal { token, seen, seal, by } = request else { return FenceAnswer::Read(current) };
-        if current != seen && record.is_none_or(|record| record.seal != seal) {
-            return FenceAnswer::Sealed(SealOutcome::Found(current));
+        let current = record.map(|record| record.fencing_token);
+        let FenceRequest::Seal { fencing_token, seen, seal_id, by } = request else {
+            return FenceResponse::Read(current);
+        };
+
+        let is_repeated = record.is_some_and(|record| record.seal_id == seal_id);
+        if current != seen && !is_repeated {
+            return FenceResponse::Sealed(SealOutcome::Found(current));
         }
-        self.fence.record = Some(Token { token, seal, by });
+
+        self.fence.record = Some(FenceRecord { fencing_token, seal_id, by });
         self.stats.counts.seals += 1;
-        self.trace(node, || format!("fence record: {token} of acquisition {by}, over {current:?}"));
+        self.trace(node, || format!("fence record: {fencing_token} of acquisition {by}, over {current:?}"));
         self.check_fence();
-        FenceAnswer::Sealed(SealOutcome::Done)
+        FenceResponse::Sealed(SealOutcome::Done)
     }
 
-    /// Returns whether the answer was awaited.
-    fn fence_read_succeeded(&mut self, index: usize, flight: u64, answer: FenceAnswer) -> bool {
-        let (now, jitter) = (self.local(index), self.rng.f64());
+    /// Gives a response to the caller or the seal that waits for it. Returns `false` if neither does.
+    fn on_fence_response(&mut self, index: usize, request_id: u64, response: FenceResponse) -> bool {
+        let now = self.local(index);
+        let jitter = self.rng.f64();
         let node = &mut self.nodes[index];
-        if let Some(caller) = node.callers.iter_mut().find(|caller| caller.awaits == Awaits::Fence(flight)) {
+
+        if let Some(caller) = node.callers.iter_mut().find(|caller| caller.awaits == Awaits::Fence(request_id)) {
             caller.awaits = Awaits::Time(Some(now));
-            match answer {
-                FenceAnswer::Read(seen) => caller.campaign.fence_read_succeeded(seen),
+            match response {
+                FenceResponse::Read(seen) => caller.campaign.fence_read_succeeded(seen),
                 _ => caller.campaign.preparation_failed(Failed::NO_ANSWER, &mut node.memory.client(now, &jitter)),
             }
             return true;
         }
-        let seal = node.leasing_mut().and_then(|leasing| leasing.seal.as_mut());
-        let Some(seal) = seal.filter(|seal| seal.flight == Some(flight)) else { return false };
-        seal.flight = None;
-        seal.sealing.on_response(if let FenceAnswer::Sealed(sealed) = answer { sealed } else { SealOutcome::Unknown });
+
+        let Some(seal) = node.seal_mut().filter(|seal| seal.request_id == Some(request_id)) else { return false };
+        let outcome = if let FenceResponse::Sealed(outcome) = response { outcome } else { SealOutcome::Unknown };
+        seal.request_id = None;
+        seal.sealing.on_response(outcome);
         true
     }
 
-    /// The store applied a claim, or another write, of this acquisition.
-    pub(super) fn fence_sees_write(&mut self, by: Option<Acquisition>, kind: WriteKind) {
-        let Some(by) = by.filter(|_| self.scenario.fence) else { return };
-        let next = self.fence.order.len() as u64 + 1;
+    /// Notes that the store has applied a write of this acquisition to the lock's record.
+    pub(super) fn fence_sees_write(&mut self, author: Option<Acquisition>, kind: WriteKind) {
+        if !self.scenario.fence {
+            return;
+        }
+        let Some(author) = author else { return };
+
         if matches!(kind, WriteKind::Claim { .. }) {
-            self.fence.order.entry(by).or_insert(next);
-        } else if let (Some(token), Some(record)) = (self.fence.sealed.get(&by), &mut self.store.record) {
-            // Renewals write the sealed token.
-            record.fencing_token = Some(*token);
+            let next = self.fence.claim_order.len() as u64 + 1;
+            self.fence.claim_order.entry(author).or_insert(next);
+        } else if let Some(sealed) = self.fence.sealed.get(&author)
+            && let Some(record) = &mut self.store.record
+        {
+            // The writes after a seal copy the sealed fencing token into the lock's record.
+            record.fencing_token = Some(*sealed);
         }
     }
 
-    /// A lease is handed out.
-    pub(super) fn fence_sees_term(&mut self, acquisition: Acquisition) {
-        if self.scenario.fence {
-            if self.fence.record.is_none() {
-                self.fail(format!("I4: acquisition {acquisition} was handed out, but the fence record has no token"));
-            }
-            self.fence.newest = self.fence.newest.max(self.fence.order.get(&acquisition).copied().unwrap_or(0));
-            self.check_fence();
+    /// I4: a lease is handed out only when the fence record has a fencing token, and not that of an older term.
+    pub(super) fn check_sealed(&mut self, acquisition: Acquisition) {
+        if !self.scenario.fence {
+            return;
         }
+        if self.fence.record.is_none() {
+            self.fail(format!("I4: acquisition {acquisition} was handed out, but the fence record has no token"));
+        }
+
+        self.fence.newest_term = self.fence.newest_term.max(self.fence.order_of(acquisition));
+        self.check_fence();
     }
 
-    /// I4, in transactions: once a newer term was handed out, the fence record never contains the token of an older
-    /// one.
+    /// I4: once a term was handed out, the fence record never has the fencing token of an older term. Otherwise the
+    /// older term's fenced transactions would succeed again.
     fn check_fence(&mut self) {
-        let Some(Token { token, by, .. }) = self.fence.record else { return };
-        let order = self.fence.order.get(&by).copied().unwrap_or(0);
-        let newest = self.fence.newest;
-        if order < newest && !self.scenario.has_operator() {
+        let Some(FenceRecord { fencing_token, by, .. }) = self.fence.record else { return };
+        let order = self.fence.order_of(by);
+        let newest = self.fence.newest_term;
+        if order < newest && !self.scenario.operator_writes_record() {
             self.fail(format!(
-                "I4: the fence record has {token} of claim {order}, though claim {newest} was handed out"
+                "I4: the fence record has {fencing_token} of claim {order}, though claim {newest} was handed out"
             ));
         }
     }

@@ -9,11 +9,15 @@ use crate::protocol::{Goal, WaitPolicy};
 impl World {
     pub(super) fn caller_arrives(&mut self) {
         let Some(load) = self.scenario.load else { return };
-        self.queue.push(self.now + self.rng.u64(0..=2 * nanos(load.every)), Event::CallerArrives);
+        let next_arrival = self.now + self.rng.u64(0..=2 * nanos(load.every));
+        self.queue.push(next_arrival, Event::CallerArrives);
+
         let index = self.rng.usize(0..self.nodes.len());
         let patience = load.patience.mul_f64(1.0 - load.spread * self.rng.f64());
-        // The client can't know when a caller will drop its future.
-        let end = self.local(index).after(if load.drops { Duration::from_secs(3_600) } else { patience });
+        // The client can't know when a caller will drop its future, so such a caller's limit is beyond the run's end.
+        let limit = if load.drops { Duration::from_secs(3_600) } else { patience };
+        let end = self.local(index).after(limit);
+
         self.add_caller(index, Goal::Lock(LOCK), WaitPolicy::Until(end), Duration::ZERO);
         if load.drops {
             self.queue.push(self.now + nanos(patience), Event::CallerDrops { node: index, caller: self.callers });
@@ -23,22 +27,27 @@ impl World {
 
     pub(super) fn caller_drops(&mut self, index: usize, id: u64) {
         let node = &mut self.nodes[index];
-        let claiming = node.leasing.as_mut().and_then(|leasing| leasing.caller.as_mut());
-        if let Some(caller) = claiming.filter(|caller| caller.id == id) {
+        if let Some(caller) = node.claiming_caller_mut().filter(|caller| caller.id == id) {
             caller.campaign.withdraw();
         } else if let Some(place) = node.callers.iter().position(|caller| caller.id == id) {
             let caller = node.callers.remove(place);
-            self.caller_ends(index, caller);
+            self.end_caller(index, caller);
         }
         self.drive(index);
     }
 
-    /// Runs to the end. Returns the turns of each node and how many callers have come, or what broke.
+    /// Runs to the end. Returns how often each node has had the lock and how many callers have come, or the message of
+    /// a failed check.
     #[cfg(all(test, feature = "slow"))]
     pub(crate) fn count_turns(mut self) -> Result<(Vec<u64>, u64), String> {
         while self.broken.is_none() && self.step() {
             self.check();
         }
-        self.broken.map_or_else(|| Ok((self.nodes.iter().map(|node| node.terms).collect(), self.callers)), Err)
+        if let Some(what) = self.broken {
+            return Err(what);
+        }
+
+        let turns = self.nodes.iter().map(|node| node.terms).collect();
+        Ok((turns, self.callers))
     }
 }

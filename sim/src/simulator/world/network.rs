@@ -1,43 +1,90 @@
-//! The network between the nodes and the store: loss, delay, repetition.
+//! The way of a request: the SDK's attempts, a network that loses, delays and duplicates messages, and the store's
+//! response.
 
 use super::*;
 
-/// How often the SDK repeats an operation after errors, as the crate sets it up.
-const RETRIES: u32 = 3;
+/// How often the SDK retries a request after errors, as the crate configures it.
+const MAX_RETRIES: u32 = 3;
+/// What a retry after an error takes from the SDK's retry budget.
+const RETRY_COST: u32 = 5;
+
+/// The state of the record before a write, which the checks of a claim need.
+struct Overwritten {
+    author: Option<Acquisition>,
+    /// `None` if there was no record.
+    writer: Option<Writer>,
+    was_released: bool,
+    was_paused: bool,
+    /// The candidate that was to lead next.
+    successor: Option<String>,
+}
+
+impl Overwritten {
+    fn of(store: &Store) -> Self {
+        let record = store.record.as_ref();
+        let step_down = record.and_then(|record| record.step_down());
+        Self {
+            author: store.author,
+            writer: record.map(|record| record.writer),
+            was_released: record.is_some_and(|record| record.released),
+            was_paused: record.is_some_and(ObservedRecord::is_paused),
+            successor: step_down.and_then(|request| request.candidate.clone()),
+        }
+    }
+}
 
 impl World {
+    /// Draws the delay of one message: 1 to 15 ms, unless the message is slow.
     pub(super) fn network_delay(&mut self) -> u64 {
-        self.slow_delay().unwrap_or_else(|| self.rng.u64(1_000_000..15_000_000))
+        match self.slow_delay() {
+            Some(delay) => delay,
+            None => self.rng.u64(1_000_000..15_000_000),
+        }
     }
 
-    /// The delay of a message, if it is one of the slow ones.
+    /// Draws whether a message is slow, and if so, its delay.
     fn slow_delay(&mut self) -> Option<u64> {
-        self.happens(self.scenario.slow).then(|| {
-            self.stats.counts.slowed += 1;
-            self.rng.u64(0..nanos(self.scenario.max_delay))
-        })
+        if !self.happens(self.scenario.slow) {
+            return None;
+        }
+        self.stats.counts.slowed += 1;
+        Some(self.rng.u64(0..nanos(self.scenario.max_delay)))
     }
 
-    /// How much later responses are with a slow store.
+    /// Draws the time that a slow store adds to a response.
     fn response_delay(&mut self) -> u64 {
         let Range { start, end } = self.scenario.responses_late;
         if start < end { self.rng.u64(start..end) } else { start }
     }
 
-    pub(super) fn delayed(&mut self) -> u64 {
+    /// Draws when a message arrives that is sent now.
+    pub(super) fn arrival_time(&mut self) -> u64 {
         self.now + self.network_delay()
     }
 
-    /// When a message arrives that this node sends or gets now.
-    fn delayed_for(&mut self, node: usize) -> u64 {
-        let Some(&round_trip) = self.scenario.round_trips.get(node) else { return self.delayed() };
-        self.now + self.slow_delay().unwrap_or_else(|| nanos(round_trip.mul_f64(0.45 + 0.1 * self.rng.f64())))
+    /// Like [`Self::arrival_time`], but uses the node's own round trip if the scenario has one.
+    fn arrival_time_for(&mut self, node: usize) -> u64 {
+        let Some(&round_trip) = self.scenario.round_trips.get(node) else { return self.arrival_time() };
+        let delay = match self.slow_delay() {
+            Some(delay) => delay,
+            None => nanos(round_trip.mul_f64(0.45 + 0.1 * self.rng.f64())),
+        };
+        self.now + delay
     }
 
+    /// Delays a duplicate that would arrive `at` by up to eight leases, so that its sender has long forgotten it. Such
+    /// a delay is a fault, so it does not reach into the quiet end of the run.
+    pub(super) fn old_duplicate_time(&mut self, node: usize, at: u64) -> u64 {
+        let late = at + self.rng.u64(0..8 * nanos(self.nodes[node].timing.lease()));
+        late.min(self.quiet_from.max(at))
+    }
+
+    /// Gives a request to the SDK, which makes the first attempt. `caller` is `None` for a request of the holder.
     pub(super) fn send(&mut self, index: usize, caller: Option<u64>, sent: SentAt, request: Request) {
-        self.flights += 1;
-        let flight = self.flights;
+        self.requests += 1;
+        let request_id = self.requests;
         self.trace(index, || format!("sends {request:?}"));
+
         let counts = &mut self.stats.counts;
         match &request {
             Request::Read(_) => counts.reads += 1,
@@ -48,27 +95,33 @@ impl World {
                 WriteKind::Release => counts.releases += 1,
             },
         }
-        self.count_request();
-        let (now, node) = (self.now, &mut self.nodes[index]);
+        self.count_attempt();
+
+        let node = &mut self.nodes[index];
         node.requests += 1;
-        let (resend, over) = (now + node.resend, now + node.useful);
-        let request_sent = request.clone();
         node.in_flight.push(InFlight {
-            id: flight,
+            id: request_id,
             caller,
             sent,
-            request,
-            open: 1,
+            request: request.clone(),
+            open_attempts: 1,
             retries: 0,
-            paid: 0,
-            retry: NEVER,
-            resend,
-            over,
+            retry_cost: 0,
+            retry_at: NEVER,
+            resend_at: self.now + node.resend_after,
+            times_out_at: self.now + node.request_timeout,
         });
-        self.attempt(index, flight, request_sent);
+        self.attempt(index, request_id, request);
     }
 
-    fn count_request(&mut self) {
+    /// Lets a write reach the store at this time, without further attempts and without a response.
+    pub(super) fn send_and_forget(&mut self, node: usize, write: Write, at: u64) {
+        let incarnation = self.nodes[node].incarnation;
+        let request = Request::Write(Rc::new(write));
+        self.queue.push(at, Event::Arrive { node, incarnation, request_id: 0, gets_response: false, request });
+    }
+
+    fn count_attempt(&mut self) {
         if let Some(rates) = &mut self.rates {
             let second = usize::try_from(self.now / 1_000_000_000).unwrap_or(usize::MAX);
             if rates.len() <= second {
@@ -78,121 +131,140 @@ impl World {
         }
     }
 
-    fn flight(&mut self, index: usize, id: u64) -> Option<&mut InFlight> {
-        self.nodes[index].in_flight.iter_mut().find(|flight| flight.id == id)
+    fn in_flight_mut(&mut self, index: usize, request_id: u64) -> Option<&mut InFlight> {
+        self.nodes[index].in_flight.iter_mut().find(|request| request.id == request_id)
     }
 
-    /// An attempt at an operation was answered.
-    pub(super) fn attempt_answered(&mut self, index: usize, id: u64, answer: Option<Answer>) {
-        let Some(open) = self.flight(index, id) else { return };
-        open.open -= 1;
-        if answer.is_none() {
-            return self.attempt_failed(index, id);
+    /// The SDK gets the response to one attempt. `None` is an error that it may retry.
+    pub(super) fn on_attempt_response(&mut self, index: usize, request_id: u64, response: Option<StoreResponse>) {
+        let Some(in_flight) = self.in_flight_mut(index, request_id) else { return };
+        in_flight.open_attempts -= 1;
+        if response.is_none() {
+            self.on_attempt_error(index, request_id);
+            return;
         }
-        let paid = open.paid.max(1);
+
+        let refund = in_flight.retry_cost.max(1);
         let node = &mut self.nodes[index];
-        node.retry_tokens = (node.retry_tokens + paid).min(RETRY_TOKENS);
-        self.answer(index, id, answer);
+        node.retry_budget = (node.retry_budget + refund).min(RETRY_BUDGET);
+        self.complete_request(index, request_id, response);
     }
 
-    /// After an error the SDK retries, if its bucket pays for it. Otherwise the operation has failed, unless another
-    /// attempt may still be answered.
-    fn attempt_failed(&mut self, index: usize, id: u64) {
-        let (jitter, now) = (self.rng.f64(), self.now);
+    /// After an error the SDK retries with backoff, if its retry budget allows. Otherwise the request has failed,
+    /// unless another attempt may still get a response.
+    fn on_attempt_error(&mut self, index: usize, request_id: u64) {
+        let jitter = self.rng.f64();
         let node = &mut self.nodes[index];
-        let (tokens, pause) = (node.retry_tokens, node.resend);
-        let Some(open) = node.in_flight.iter_mut().find(|flight| flight.id == id) else { return };
-        if open.retries == RETRIES || tokens < ERROR_COST {
-            if open.open == 0 {
-                self.answer(index, id, None);
+        let Some(in_flight) = node.in_flight.iter_mut().find(|request| request.id == request_id) else { return };
+
+        if in_flight.retries == MAX_RETRIES || node.retry_budget < RETRY_COST {
+            if in_flight.open_attempts == 0 {
+                self.complete_request(index, request_id, None);
             }
             return;
         }
-        let wait = Duration::from_nanos((pause / 10) << open.retries).mul_f64(jitter);
-        (open.paid, open.retry) = (ERROR_COST, now + nanos(wait).min(pause / 2));
-        open.retries += 1;
-        node.retry_tokens -= ERROR_COST;
+
+        let backoff = Duration::from_nanos((node.resend_after / 10) << in_flight.retries).mul_f64(jitter);
+        in_flight.retry_at = self.now + nanos(backoff).min(node.resend_after / 2);
+        in_flight.retries += 1;
+        in_flight.retry_cost = RETRY_COST;
+        node.retry_budget -= RETRY_COST;
     }
 
-    /// Another attempt at the same request: a retry after an error, or one beside unanswered ones.
-    pub(super) fn attempt_again(&mut self, index: usize, id: u64) {
-        let (now, resend) = (self.now, self.nodes[index].resend);
-        let Some(open) = self.flight(index, id) else { return };
-        if open.retry <= now {
-            open.retry = NEVER;
+    /// Makes another attempt at a request: a retry after an error, or a resend beside attempts without a response
+    /// (R11).
+    pub(super) fn attempt_again(&mut self, index: usize, request_id: u64) {
+        let now = self.now;
+        let resend_after = self.nodes[index].resend_after;
+        let Some(in_flight) = self.in_flight_mut(index, request_id) else { return };
+
+        if in_flight.retry_at <= now {
+            in_flight.retry_at = NEVER;
         }
-        open.open += 1;
-        open.resend = now + resend;
-        let request = open.request.clone();
+        in_flight.open_attempts += 1;
+        in_flight.resend_at = now + resend_after;
+        let request = in_flight.request.clone();
+
         self.stats.counts.retries += 1;
-        self.count_request();
-        self.attempt(index, id, request);
+        self.count_attempt();
+        self.attempt(index, request_id, request);
     }
 
-    fn attempt(&mut self, node: usize, flight: u64, request: Request) {
-        let lose = self.scenario.lose_request;
-        let is_cut = self.nodes[node].requests_cut_until > self.now;
-        if is_cut || self.happens(lose) {
-            self.stats.counts.requests_lost += u64::from(!is_cut);
+    /// Puts one attempt on the network, which may lose or duplicate it.
+    fn attempt(&mut self, node: usize, request_id: u64, request: Request) {
+        if self.nodes[node].requests_cut_until > self.now {
             return;
         }
-        let life = self.nodes[node].life;
-        let (duplicate, old) = (self.scenario.duplicate, self.scenario.old_duplicate);
-        if self.happens(duplicate) {
+        if self.happens(self.scenario.lose_request) {
+            self.stats.counts.requests_lost += 1;
+            return;
+        }
+
+        let incarnation = self.nodes[node].incarnation;
+        if self.happens(self.scenario.duplicate) {
             self.stats.counts.duplicated += 1;
-            let mut at = self.delayed() + self.network_delay();
-            if self.happens(old) {
-                // Long after its sender has forgotten it, but before the end of all faults, of which it is one.
+            let mut at = self.arrival_time() + self.network_delay();
+            if self.happens(self.scenario.old_duplicate) {
                 self.stats.counts.old_duplicates += 1;
-                let late = at + self.rng.u64(0..8 * nanos(self.nodes[node].timing.lease()));
-                at = late.min(self.quiet.max(at));
+                at = self.old_duplicate_time(node, at);
             }
             let request = request.clone();
-            self.queue.push(at, Event::Arrive { node, life, flight, answered: false, request });
+            self.queue.push(at, Event::Arrive { node, incarnation, request_id, gets_response: false, request });
         }
-        let at = self.delayed_for(node);
-        self.queue.push(at, Event::Arrive { node, life, flight, answered: true, request });
+
+        let at = self.arrival_time_for(node);
+        self.queue.push(at, Event::Arrive { node, incarnation, request_id, gets_response: true, request });
     }
 
-    pub(super) fn arrive(&mut self, node: usize, life: u32, flight: u64, request: &Request, answered: bool) {
-        let throttle = self.scenario.throttle;
+    /// An attempt reaches the store, which executes it and responds. The network may lose the response.
+    pub(super) fn arrive(
+        &mut self,
+        node: usize,
+        incarnation: u32,
+        request_id: u64,
+        request: &Request,
+        gets_response: bool,
+    ) {
         let is_write = !matches!(request, Request::Read(_));
-        let throttled = is_write && self.writes_refused.contains(&self.now);
-        let refuses = throttled || self.outage.contains(&self.now) || self.happens(throttle);
-        let answer = if self.is_denied(node, is_write) {
-            self.stats.counts.waits_for_operator += 1;
-            Some(Answer::Denied)
-        } else if refuses {
-            self.stats.counts.throttled += 1;
-            None
-        } else {
-            Some(match request {
-                Request::Read(consistency) => {
-                    let stale = self.scenario.stale;
-                    let back = if self.happens(stale) { self.rng.usize(0..=HISTORY) } else { 0 };
-                    self.stats.counts.stale_answers += u64::from(back > 0 && *consistency == Consistency::Eventual);
-                    Answer::Read(self.store.read(*consistency, back))
+        let store_fails = self.store_fails(is_write);
+
+        let response = match request {
+            _ if self.is_denied(node, is_write) => {
+                self.stats.counts.waits_for_operator += 1;
+                Some(StoreResponse::Denied)
+            }
+            _ if store_fails => {
+                self.stats.counts.throttled += 1;
+                None
+            }
+            Request::Read(consistency) => Some(StoreResponse::Read(self.read(*consistency))),
+            Request::Probe => Some(StoreResponse::Permitted),
+            Request::Write(write) => {
+                let Some(response) = self.apply(node, write) else { return };
+                if !gets_response && matches!(response, Response::Refused(_)) {
+                    self.stats.counts.duplicates_refused += 1;
                 }
-                Request::Probe => Answer::Permitted,
-                Request::Write(write) => {
-                    let Some(response) = self.apply(node, write) else { return };
-                    if !answered && matches!(response, Response::Refused(_)) {
-                        self.stats.counts.duplicates_refused += 1;
-                    }
-                    Answer::Write(response)
-                }
-            })
+                Some(StoreResponse::Write(response))
+            }
         };
-        if !answered || self.nodes[node].life != life || self.nodes[node].responses_cut_until > self.now {
+
+        let sender = &self.nodes[node];
+        if !gets_response || sender.incarnation != incarnation || sender.responses_cut_until > self.now {
             return;
         }
-        let lose = self.scenario.lose_response;
-        if self.happens(lose) {
+        if self.happens(self.scenario.lose_response) {
             self.stats.counts.responses_lost += 1;
             return;
         }
-        let at = self.delayed_for(node) + self.response_delay();
-        self.queue.push(at, Event::Answer { node, life, flight, answer });
+
+        let at = self.arrival_time_for(node) + self.response_delay();
+        self.queue.push(at, Event::Response { node, incarnation, request_id, response });
+    }
+
+    /// Whether the store responds to a request with an error: during a fault of the store, or by a draw.
+    pub(super) fn store_fails(&mut self, is_write: bool) -> bool {
+        let is_throttled = is_write && self.writes_refused.contains(&self.now);
+        is_throttled || self.outage.contains(&self.now) || self.happens(self.scenario.throttle)
     }
 
     /// Whether the node lacks the permission for this request.
@@ -201,11 +273,17 @@ impl World {
         node.denied_until > self.now || (is_write && node.writes_denied_until > self.now)
     }
 
-    /// Applies a write. If it installs a new holder, checks that no other one may still act.
+    /// Reads the record. An eventually consistent read may show an earlier state.
+    fn read(&mut self, consistency: Consistency) -> ReadResult {
+        let is_stale = self.happens(self.scenario.stale);
+        let changes_back = if is_stale { self.rng.usize(0..=HISTORY) } else { 0 };
+        self.stats.counts.stale_responses += u64::from(changes_back > 0 && consistency == Consistency::Eventual);
+        self.store.read(consistency, changes_back)
+    }
+
+    /// Lets the store apply or refuse a write. Returns `None` if the write breaks I3.
     pub(super) fn apply(&mut self, index: usize, write: &Write) -> Option<Response> {
-        let before = (self.store.author, self.store.record.as_ref().map(|record| (record.released, record.writer)));
-        let paused = self.store.record.as_ref().is_some_and(ObservedRecord::is_paused);
-        let request = self.store.record.as_ref().and_then(|record| record.step_down().cloned());
+        let overwritten = Overwritten::of(&self.store);
         let response = match self.store.write(write) {
             Ok(response) => response,
             Err(what) => {
@@ -213,66 +291,69 @@ impl World {
                 return None;
             }
         };
-        let author = self.store.author_of(&write.version);
         self.trace(index, || format!("store: {:?} {:?}: {response:?}", write.kind, write.version));
+
         if response == Response::Applied {
+            let author = self.store.author_of(&write.version);
             self.store.stamp = self.local(index);
             self.written_at = self.now;
             self.fence_sees_write(author, write.kind);
-            match write.kind {
-                WriteKind::Claim { fencing_token: token } if before.0 != author => {
-                    self.taken_over(author, token, before);
-                    self.check_pause(paused);
-                    let released = before.1.is_some_and(|(released, _)| released);
-                    let successor = request.and_then(|request| request.candidate);
-                    self.note_successor(index, successor.filter(|_| released));
-                }
-                WriteKind::Claim { .. } | WriteKind::Renew | WriteKind::Release => {}
+
+            if let WriteKind::Claim { fencing_token } = write.kind
+                && overwritten.author != author
+            {
+                self.on_takeover(index, author, fencing_token, overwritten);
             }
         }
         Some(response)
     }
 
-    /// A claim was applied: over another acquisition's record, or over none.
-    fn taken_over(
-        &mut self,
-        by: Option<Acquisition>,
-        token: u64,
-        (from, record): (Option<Acquisition>, Option<(bool, Writer)>),
-    ) {
-        self.check_takeover(by);
-        self.check_token(token);
-        self.check_not_given_up(by);
+    /// Checks and counts a claim that has replaced another holder's record, or has created the record. Besides the
+    /// checks that it calls, this one checks R14: a record of a newer format is never taken over.
+    fn on_takeover(&mut self, index: usize, claimant: Option<Acquisition>, fencing_token: u64, old: Overwritten) {
+        self.check_takeover(claimant);
+        self.check_fencing_token(fencing_token);
+        self.check_not_given_up(claimant);
+
         let counts = &mut self.stats.counts;
-        match record {
-            Some((_, Writer::Newer)) => self.fail("R14: a record of a newer format was taken over".into()),
-            Some((released, _)) => {
-                let released = released || from.is_some_and(|from| self.passed_on.contains(&from));
-                counts.takeovers_after_release += u64::from(released);
-                counts.takeovers_after_expiry += u64::from(!released);
-                self.measure(from, released);
+        match old.writer {
+            Some(Writer::Newer) => self.fail("R14: a record of a newer format was taken over".into()),
+            Some(_) => {
+                let was_passed_on = old.author.is_some_and(|author| self.passed_on.contains(&author));
+                let was_released = old.was_released || was_passed_on;
+                counts.takeovers_after_release += u64::from(was_released);
+                counts.takeovers_after_expiry += u64::from(!was_released);
+                self.measure_takeover(old.author, was_released);
             }
             None => counts.creations += 1,
         }
+
+        self.check_not_paused(old.was_paused);
+        if let Some(successor) = old.successor
+            && old.was_released
+        {
+            self.count_successor(index, &successor);
+        }
     }
 
-    /// Measures how long after the end of the last term it was.
-    fn measure(&mut self, from: Option<Acquisition>, released: bool) {
-        // Where an operator writes the record, no order is guaranteed.
-        let Some(from) = from.filter(|_| !self.scenario.has_operator()) else { return };
-        let now = self.now;
-        let Some(term) = self.nodes.iter().filter_map(|node| node.last_term).find(|term| term.acquisition == from)
-        else {
-            return;
-        };
-        let cancelled = term.cancelled_at.map(|at| now.saturating_sub(at));
-        if released {
-            self.stats.handoff.note_all(cancelled);
+    /// Measures the time from the end of the previous holder's term to this takeover.
+    fn measure_takeover(&mut self, previous: Option<Acquisition>, was_released: bool) {
+        // If an operator overwrites the record, a takeover may come before the end of the previous term.
+        if self.scenario.operator_writes_record() {
             return;
         }
-        let margin = now.saturating_sub(term.valid_until);
+        let mut last_terms = self.nodes.iter().filter_map(|node| node.last_term);
+        let Some(term) = last_terms.find(|term| Some(term.acquisition) == previous) else { return };
+
+        let since_cancellation = term.cancelled_at.map(|at| self.now.saturating_sub(at));
+        if was_released {
+            self.stats.handoff.note_all(since_cancellation);
+            return;
+        }
+
+        let margin = self.now.saturating_sub(term.valid_until);
         self.stats.margin.note(margin);
-        self.smallest = self.smallest.min(margin);
-        self.stats.cancelled_margin.note_all(cancelled);
+        self.smallest_margin = self.smallest_margin.min(margin);
+        self.stats.cancelled_margin.note_all(since_cancellation);
     }
 }
