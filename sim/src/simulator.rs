@@ -1,11 +1,21 @@
-//! A seeded simulator: nodes with their own clocks, one store, a network that loses, delays and repeats messages,
-//! processes that pause and crash, machines that are suspended, and operators who write the record. Everything follows
-//! from the seed.
+//! A seeded simulator of elections and locks: nodes with their own clocks, one store, a network that loses, delays and
+//! duplicates messages, processes that pause and crash, machines that are suspended, and operators who write the
+//! record. Everything follows from the seed.
 //!
-//! The state machines are the real ones. The simulator keeps the time, the network and the view of the users, and
-//! checks I1 to I7.
+//! The nodes run the real state machines of `src/protocol`. The simulator keeps the time, the network and the view of
+//! the users, and checks the invariants I1 to I7 and I10 to I12 of `docs/internals/rules.md`. Where clients share a
+//! lock, their callers queue, try, wait for a dead holder, time out or go away.
 //!
-//! Where clients share a lock, their callers queue, try, wait for a dead holder, time out or go away.
+//! | question | file |
+//! | --- | --- |
+//! | What is checked, and under which assumptions? | `world/checks.rs` |
+//! | How soon after the last fault must there be a leader? | `liveness.rs` |
+//! | Which faults are there, and how does a seed choose among them? | `scenario.rs` |
+//! | How does a run proceed? | `world.rs` |
+//! | How are a process, DynamoDB and other libraries modelled? | `node.rs`, `store.rs`, `fence.rs`, `third_party.rs` |
+//! | Does each fault and each case really occur? | `stats.rs`, `tests.rs` |
+//! | How much work gets done during trouble that lasts? | `lasting.rs`, `many_leases.rs` |
+//! | How many requests does an outage cause? | `outage_load.rs` |
 
 mod fence;
 #[cfg(all(test, feature = "slow"))]
@@ -36,19 +46,22 @@ pub(crate) use self::scenario::{Judged, Scenario, profiles};
 pub(crate) use self::stats::{Stats, grouped};
 pub(crate) use self::world::{Broken, Outcome, World};
 
-/// How much of the log is shown when an invariant breaks.
-const TAIL: usize = 40;
+/// How many of the log's last lines are shown when an invariant breaks.
+const REPORTED_LINES: usize = 40;
 
 /// The seed of a run that broke an invariant, and what broke.
 pub(crate) type Found = (u64, Broken);
 
-/// Runs these seeds on some threads. Returns the statistics of all, or the first seed that breaks an invariant.
+/// Runs these seeds on several threads. Returns the sum of their statistics, or the first seed that breaks an
+/// invariant.
+///
+/// `run` takes a seed, and whether to keep a log.
 pub(crate) fn search(
     seeds: Range<u64>,
     threads: usize,
     run: impl Fn(u64, bool) -> Outcome + Sync,
 ) -> Result<Stats, Found> {
-    let timed = |seed| {
+    let run_without_log = |seed| {
         let before = processor_time();
         let (result, mut stats, _) = run(seed, false);
         if stats.default_seconds > 0 {
@@ -56,55 +69,68 @@ pub(crate) fn search(
         }
         result.map(|()| stats)
     };
-    search_seeds(seeds, threads, timed, Stats::add).map_err(|(seed, _)| match run(seed, true) {
-        // Once more, with its log.
-        (Err(broken), ..) => (seed, broken),
-        (Ok(()), ..) => (seed, Broken { what: "a seed that does not replay".into(), log: Vec::new() }),
-    })
+
+    let seed = match search_seeds(seeds, threads, run_without_log, Stats::add) {
+        Ok(stats) => return Ok(stats),
+        Err((seed, _)) => seed,
+    };
+
+    // The search keeps no logs, so the failed seed runs again to make one.
+    let (replayed, ..) = run(seed, true);
+    match replayed {
+        Err(broken) => Err((seed, broken)),
+        Ok(()) => Err((seed, Broken { what: "a seed that does not replay".into(), log: Vec::new() })),
+    }
 }
 
-/// Runs each of these seeds once, on some threads. Returns the sum of all results, or the first seed that fails.
+/// Runs each of these seeds once, on several threads. Returns the sum of all results, or the first seed that fails.
 pub(crate) fn search_seeds<T: Default + Send, E: Send>(
     seeds: Range<u64>,
     threads: usize,
     run: impl Fn(u64) -> Result<T, E> + Sync,
     add: impl Fn(&mut T, &T) + Sync,
 ) -> Result<T, (u64, E)> {
-    let next = AtomicU64::new(seeds.start);
-    let (total, first_bad) = (Mutex::new(T::default()), Mutex::new(None::<(u64, E)>));
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                let mut mine = T::default();
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
-                        break;
-                    }
-                    let result = catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
-                        // The core has found one of its invariants broken, and has said which.
-                        next.store(seeds.end, Ordering::Relaxed);
-                        eprintln!("SEED={seed} panics");
-                        resume_unwind(panic)
-                    });
-                    match result {
-                        Ok(result) => add(&mut mine, &result),
-                        Err(error) => {
-                            // No later seed is started. A lower one that still runs may replace it.
-                            next.store(seeds.end, Ordering::Relaxed);
-                            let mut first_bad = first_bad.lock().unwrap_or_else(PoisonError::into_inner);
-                            if first_bad.as_ref().is_none_or(|(first, _)| seed < *first) {
-                                *first_bad = Some((seed, error));
-                            }
-                        }
+    let next_seed = AtomicU64::new(seeds.start);
+    let total = Mutex::new(T::default());
+    let first_failure = Mutex::new(None::<(u64, E)>);
+
+    let run_seeds = || {
+        let mut subtotal = T::default();
+        loop {
+            let seed = next_seed.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                break;
+            }
+
+            match catch_unwind(AssertUnwindSafe(|| run(seed))) {
+                Ok(Ok(result)) => add(&mut subtotal, &result),
+                Ok(Err(error)) => {
+                    // No further seed starts. A lower seed that is still running may fail too, and is then reported.
+                    next_seed.store(seeds.end, Ordering::Relaxed);
+                    let mut first_failure = first_failure.lock().unwrap_or_else(PoisonError::into_inner);
+                    if first_failure.as_ref().is_none_or(|(first, _)| seed < *first) {
+                        *first_failure = Some((seed, error));
                     }
                 }
-                add(&mut total.lock().unwrap_or_else(PoisonError::into_inner), &mine);
-            });
+                Err(panic) => {
+                    // An assertion in a state machine has failed. Its message names the invariant, but not the seed.
+                    next_seed.store(seeds.end, Ordering::Relaxed);
+                    eprintln!("SEED={seed} panics");
+                    resume_unwind(panic)
+                }
+            }
+        }
+        add(&mut total.lock().unwrap_or_else(PoisonError::into_inner), &subtotal);
+    };
+
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(run_seeds);
         }
     });
-    match first_bad.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        Some(found) => Err(found),
+
+    match first_failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        Some(failure) => Err(failure),
         None => Ok(total.into_inner().unwrap_or_else(PoisonError::into_inner)),
     }
 }
@@ -120,18 +146,18 @@ pub(crate) fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A random scenario for each seed.
+/// Runs the random scenario of this seed.
 pub(crate) fn swarm(seed: u64, logging: bool) -> Outcome {
     World::swarm(seed, logging).run()
 }
 
-/// The same scenario for all seeds.
+/// Runs the same scenario with every seed.
 #[cfg(all(test, feature = "slow"))]
 fn fixed(scenario: &Scenario) -> impl Fn(u64, bool) -> Outcome + Sync + use<'_> {
     move |seed, logging| World::new(scenario.clone(), Rng::with_seed(seed), logging).run()
 }
 
-/// Random scenarios with clocks off by this share of what their profiles tolerate.
+/// Runs random scenarios whose clocks drift by `excess` times the most that their timings tolerate.
 pub(crate) fn beyond_tolerance(excess: f64, judged: Judged) -> impl Fn(u64, bool) -> Outcome + Sync {
     move |seed, logging| {
         let mut rng = Rng::with_seed(seed);
@@ -140,7 +166,7 @@ pub(crate) fn beyond_tolerance(excess: f64, judged: Judged) -> impl Fn(u64, bool
     }
 }
 
-/// The same runs with one rule broken.
+/// Wraps `run`, so that the mutant breaks its rule in every run.
 #[cfg(feature = "mutants")]
 pub(crate) fn broken(
     mutant: crate::mutant::Mutant,
@@ -149,8 +175,9 @@ pub(crate) fn broken(
     move |seed, logging| crate::mutant::run_with(mutant, || run(seed, logging))
 }
 
+/// Describes a failed run: what broke, the end of the log, and the command that replays the seed.
 pub(crate) fn report((seed, broken): &Found) -> String {
-    let tail = broken.log.len().saturating_sub(TAIL);
+    let tail = broken.log.len().saturating_sub(REPORTED_LINES);
     format!(
         "SEED={seed} breaks {}\n{}\nreplay: cargo run --release -p dynamo-elector-sim -- one {seed}",
         broken.what,

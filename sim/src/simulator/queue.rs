@@ -5,28 +5,33 @@ use std::collections::BinaryHeap;
 
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
-    /// The heap moves only small entries, and not the events.
+    /// The time, the sequence number and the slot of each event. Events stay in their slots, because they are large.
     heap: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    events: Vec<Option<E>>,
-    free: Vec<usize>,
-    made: u64,
+    slots: Vec<Option<E>>,
+    free_slots: Vec<usize>,
+    /// How many events were pushed. The count gives each its sequence number.
+    pushed: u64,
 }
 
 impl<E> Default for Queue<E> {
     fn default() -> Self {
-        Self { heap: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), made: 0 }
+        Self { heap: BinaryHeap::new(), slots: Vec::new(), free_slots: Vec::new(), pushed: 0 }
     }
 }
 
 impl<E> Queue<E> {
     pub(crate) fn push(&mut self, at: u64, event: E) {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.events.push(None);
-            self.events.len() - 1
-        });
-        self.events[slot] = Some(event);
-        self.made += 1;
-        self.heap.push(Reverse((at, self.made, slot)));
+        let slot = match self.free_slots.pop() {
+            Some(slot) => slot,
+            None => {
+                self.slots.push(None);
+                self.slots.len() - 1
+            }
+        };
+        self.slots[slot] = Some(event);
+
+        self.pushed += 1;
+        self.heap.push(Reverse((at, self.pushed, slot)));
     }
 
     pub(crate) fn next_at(&self) -> Option<u64> {
@@ -35,8 +40,8 @@ impl<E> Queue<E> {
 
     pub(crate) fn pop(&mut self) -> Option<E> {
         let Reverse((_, _, slot)) = self.heap.pop()?;
-        self.free.push(slot);
-        self.events[slot].take()
+        self.free_slots.push(slot);
+        self.slots[slot].take()
     }
 }
 

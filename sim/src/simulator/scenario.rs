@@ -1,4 +1,4 @@
-//! What one run is about: which faults happen, how often, on which clocks and timings.
+//! The parameters of one run: which faults happen, how often, and with which clocks and timings.
 //!
 //! This is swarm testing: every seed enables a random half of the faults, so that each fault is also tested without the
 //! others.
@@ -13,39 +13,56 @@ use crate::timing::Timing;
 /// Three candidates, as in most deployments.
 pub(crate) const NODES: usize = 3;
 
-/// What happens to a node, to the store or to the record, now and then.
+/// The longest time until a process restarts fast. The new process then finds the unexpired lease of its predecessor.
+pub(crate) const FAST_RESTART: Duration = Duration::from_secs(1);
+
+/// How long work may drain after a voluntary end.
+pub(crate) const DRAIN: Duration = Duration::from_secs(3);
+
+/// The largest factor by which a user extends a held lease.
+pub(crate) const EXTENSION: u32 = 2;
+
+/// What happens to a node, to the store or to the record, now and then. `world/faults.rs` injects these faults.
+///
+/// A4 to A6 are the assumptions in `docs/guarantees.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The process is paused. Its clock and its timers run on.
+    /// The process is paused, as by `SIGSTOP` or by swapping. Its clock and its timers run on.
     Pause,
-    /// The machine is suspended. Its clock runs on, its timers do not.
+    /// The machine is suspended. Its clock runs on, but its timers stand still.
     Suspend,
-    /// The machine and its clock stop. Exclusion may fail, the fence must not.
+    /// A hypervisor stops the machine and its clock, against A5. I1 may fail, but the fence must hold.
     StopClock,
     /// The process ends, loses its memory, and is started again under the same name.
     Crash,
+    /// A network partition separates one node from the store, in both directions.
     Partition,
+    /// A partition in one direction: one node's requests are lost, but responses to earlier requests still arrive.
     DropRequests,
+    /// A partition in one direction: the store executes one node's requests, but the responses are lost.
     DropResponses,
     /// The store fails for all clients.
     Outage,
-    /// Writes are refused while reads succeed: all of them for want of capacity, or those of one node for want of a
-    /// permission.
+    /// Writes are refused while reads succeed: those of all nodes by throttling, or those of one node because it lacks
+    /// a permission.
     RefuseWrites,
     /// One node lacks every permission for a while.
     Deny,
     /// The record is unreadable for a while, and then restored as it was.
     Damage,
-    /// A clock shows an earlier time again. Until the keeper notices exclusion may fail, the fence must not.
+    /// A node's clock goes back, against A5. Until the keeper notices, I1 may fail, but the fence must hold.
     SetBack,
     /// The user gives the lease up.
     Resign,
-    /// The lease becomes longer or shorter while it is held.
+    /// The user makes a held lease longer or shorter.
     Extend,
-    /// Another caller of the same client wants the lock for a while, or one of its callers goes away.
+    /// Another caller of the same client wants the lock for a while, or one of the client's callers goes away.
     Caller,
+    /// An operator deletes the record, against A6.
     DeleteRecord,
+    /// An operator restores an earlier state of the record, as from a backup, against A6.
     RestoreRecord,
+    /// An operator writes a malformed record, or one with arbitrary attributes, against A6.
     ForgeRecord,
     /// An operator asks the leader to step down.
     AskToStepDown,
@@ -85,93 +102,104 @@ impl Fault {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Setting {
     pub(crate) timing: Timing,
-    /// How far its clock is off the true rate, in parts per million.
+    /// How far the candidate's clock is off the true rate, in parts per million.
     pub(crate) drift: i64,
-    /// How long it lets other candidates go first.
+    /// How long the candidate lets the others claim first.
     pub(crate) delay: Duration,
 }
 
 /// Callers of a lock that arrive during a whole run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
-    /// The mean time between two of them.
+    /// The mean time between two callers.
     pub(crate) every: Duration,
-    /// They give up after this time, less up to this share of it.
+    /// The longest time that a caller waits before it gives up.
     pub(crate) patience: Duration,
+    /// Each caller's patience is shorter by a random share, up to this one.
     pub(crate) spread: f64,
-    /// They drop their futures, and set no time limit.
+    /// Whether callers give up by dropping their futures, instead of by a time limit.
     pub(crate) drops: bool,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
+    /// One entry for each node.
     pub(crate) settings: Vec<Setting>,
     /// The timing that a restarted candidate may come back with.
     pub(crate) rollout: Option<Timing>,
-    /// Clocks are further off than `max_drift`, up to what the profile tolerates. The hard deadline of work does not
-    /// cover that.
+    /// Whether clocks drift by more than `max_drift`, up to what the timings tolerate. The validity is still safe then,
+    /// but the hard deadline of work is not.
     pub(crate) at_tolerance: bool,
+    /// The drift of the third-party clients' clocks, in parts per million.
     pub(crate) third_party_drift: i64,
+    /// The share of requests that the network loses.
     pub(crate) lose_request: f64,
+    /// The share of responses that the network loses.
     pub(crate) lose_response: f64,
+    /// The share of requests that reach the store twice.
     pub(crate) duplicate: f64,
-    /// The share of duplicates that arrive very late.
+    /// The share of duplicates that arrive up to eight leases late.
     pub(crate) old_duplicate: f64,
-    /// The share of slow messages, and how slow they are.
+    /// The share of messages that are slow.
     pub(crate) slow: f64,
+    /// The longest delay of a slow message.
     pub(crate) max_delay: Duration,
     /// How late all responses of a slow store are, in nanoseconds, during the whole run.
     pub(crate) responses_late: Range<u64>,
+    /// The share of eventually consistent reads that may show an earlier state of the record.
     pub(crate) stale: f64,
+    /// The share of requests that the store throttles, or fails with a server error.
     pub(crate) throttle: f64,
-    /// The mean time between faults of each kind that happens, over all nodes.
+    /// The kinds of faults that happen, each with the mean time between two such faults in the whole cluster.
     pub(crate) every: Vec<(Fault, Duration)>,
-    /// The share of work that does not stop when its token is cancelled.
+    /// The share of work that does not stop when its cancellation token fires.
     pub(crate) stubborn: f64,
+    /// Whether a release deletes the record. There are no fencing tokens then.
     pub(crate) deletes: bool,
-    /// Tokens come from a fence record.
+    /// Whether fencing tokens are sealed in a fence record.
     pub(crate) fence: bool,
     /// How many third-party clients want the same lock.
     pub(crate) third_parties: u64,
-    /// They release by deleting the record.
+    /// Whether third-party clients release by deleting the record.
     pub(crate) third_parties_delete: bool,
-    /// Candidates follow heartbeats instead of polling, and leaders announce a planned end.
+    /// Whether followers time their reads by the leader's heartbeats, and leaders announce a planned end.
     pub(crate) phase_locked: bool,
-    /// Users hold locks instead of leading.
+    /// Whether users hold locks, instead of leading an election.
     pub(crate) locks: bool,
-    /// They release each lock after this time.
+    /// The time after which a user releases each lock, so that the nodes take turns.
     pub(crate) turn: Option<Duration>,
-    /// They come at a steady rate, instead of one for each node that always wants the lock.
+    /// Callers that arrive at a steady rate. Without a load, each node has a standing caller that always wants the
+    /// lease.
     pub(crate) load: Option<Load>,
-    /// Of each node. Without any, all have random ones.
+    /// The round trip from each node to the store. If this is empty, all messages have random delays.
     pub(crate) round_trips: Vec<Duration>,
-    /// A planned end is a handoff: the leader stays out until another candidate has led, for a lease at most.
+    /// Whether a planned end is a handoff: the leader stays out until another candidate has led, for a lease at most.
     pub(crate) hands_off: bool,
-    /// Processes have guards, which release their leases when they die.
+    /// Whether each process has a guard process, which releases the lease when the process dies.
     pub(crate) guarded: bool,
-    /// Processes have crash files, and check at their start whether they could do the work.
+    /// Whether a new process first recovers from its crash file and checks its fitness, as in `world/start.rs`.
     pub(crate) has_startup: bool,
-    /// An operator never stops nominating candidates that do not exist.
+    /// Whether an operator never stops nominating candidates that do not exist.
     pub(crate) keeps_nominating: bool,
-    /// How often leaders ask followers to read, at least.
+    /// The interval at which leaders ask followers to read, if they ask.
     pub(crate) polled_every: Option<Duration>,
-    /// One missed heartbeat ends a term.
+    /// Whether one missed heartbeat ends a term.
     pub(crate) ends_at_first_miss: bool,
-    /// A process is aborted if its work does not stop in time.
+    /// Whether a process is aborted if its work does not stop in time.
     pub(crate) aborts: bool,
-    /// The last fault of all: the leader crashes for good.
+    /// Whether the leader crashes for good, as the last fault of all.
     pub(crate) final_crash: bool,
-    /// When faults stop, and when the run ends.
+    /// When the faults stop. The rest of the run is its *quiet end*, in which I6 is checked.
     pub(crate) quiet: Duration,
     pub(crate) end: Duration,
     pub(crate) judged: Judged,
 }
 
-/// What must hold in a run.
+/// Which invariants must hold in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judged {
     Everything,
-    /// Clocks are further off than any profile tolerates, so exclusion may fail. The fence and all else must hold.
+    /// Clocks drift by more than the timings tolerate, so I1 may fail. The fence and all other invariants must hold.
     AllButExclusion,
 }
 
@@ -185,6 +213,7 @@ pub(crate) fn profiles() -> [(&'static str, Timing); 4] {
     ]
 }
 
+/// Draws one of the profiles other than the default.
 fn other_timing(rng: &mut Rng) -> Timing {
     match rng.u8(0..4) {
         0 => Timing::economy(),
@@ -193,25 +222,32 @@ fn other_timing(rng: &mut Rng) -> Timing {
     }
 }
 
-/// Zero in half of the seeds, so that each fault is also absent.
-fn maybe(rng: &mut Rng, most: f64) -> f64 {
+fn one_in(rng: &mut Rng, cases: u8) -> bool {
+    rng.u8(0..cases) == 0
+}
+
+/// Draws the strength of a fault. It is zero in half of the seeds, so that other faults are also tested without this
+/// one.
+fn zero_or_up_to(rng: &mut Rng, most: f64) -> f64 {
     if rng.bool() { rng.f64() * most } else { 0.0 }
 }
 
-/// The rate error up to which `V + g <= L (1 - rho) / (1 + rho)` holds for all of these timings, in parts per million.
+/// The largest drift `rho` for which `V + g <= L (1 - rho) / (1 + rho)` holds for all of these timings, in parts per
+/// million.
 fn tolerance(timings: impl Iterator<Item = Timing>) -> i64 {
     #[allow(clippy::cast_possible_truncation, reason = "less than a million")]
     let tolerated = |timing: Timing| {
-        let (lease, ends) = (timing.lease().as_secs_f64(), (timing.validity() + timing.guard()).as_secs_f64());
-        ((lease - ends) / (lease + ends) * 1e6).floor() as i64
+        let lease = timing.lease().as_secs_f64();
+        let protected = (timing.validity() + timing.guard()).as_secs_f64();
+        ((lease - protected) / (lease + protected) * 1e6).floor() as i64
     };
     timings.map(tolerated).min().unwrap_or_default()
 }
 
-/// In one seed of eight the store is always slow, by less than every timing tolerates.
+/// Draws `responses_late`. In one seed of eight the store is always slow, by less than every timing tolerates.
 fn slow_store(rng: &mut Rng, timings: impl Iterator<Item = Timing>) -> Range<u64> {
     let tolerated = timings.map(|timing| timing.max_latency()).min().unwrap_or_default();
-    // Round trips, timers and clocks use the rest.
+    // The other 15 % are left for round trips, late timers and the drift of clocks.
     let most = u64::try_from(tolerated.mul_f64(0.85).as_nanos()).unwrap_or(u64::MAX);
     match rng.u8(0..16) {
         0 => most..most,
@@ -221,7 +257,7 @@ fn slow_store(rng: &mut Rng, timings: impl Iterator<Item = Timing>) -> Range<u64
 }
 
 impl Scenario {
-    /// Nothing goes wrong.
+    /// An election of ten minutes without any fault.
     pub(crate) fn calm(nodes: usize, timing: Timing) -> Self {
         Self {
             settings: vec![Setting { timing, drift: 0, delay: Duration::ZERO }; nodes],
@@ -264,69 +300,77 @@ impl Scenario {
 
     /// A random half of all faults on random clocks, for ten minutes. The last two minutes are quiet.
     pub(crate) fn swarm(rng: &mut Rng) -> Self {
-        let usual = rng.u8(0..20) < 17;
-        let common = if usual { Timing::default() } else { other_timing(rng) };
-        let mixed = !usual && rng.u8(0..3) == 0;
-        let rollout = (!usual && rng.bool()).then(|| other_timing(rng));
-        let timings: [Timing; NODES] = std::array::from_fn(|_| if mixed { other_timing(rng) } else { common });
-        let third_parties = if rng.u8(0..6) == 0 { rng.u64(1..=2) } else { 0 };
-        // Third-party clients keep no margin for such clocks.
-        let at_tolerance = third_parties == 0 && rng.u8(0..4) == 0;
+        let has_default_timing = rng.u8(0..20) < 17;
+        let common = if has_default_timing { Timing::default() } else { other_timing(rng) };
+        let mixes_timings = !has_default_timing && one_in(rng, 3);
+        let has_rollout = !has_default_timing && rng.bool();
+        let rollout = if has_rollout { Some(other_timing(rng)) } else { None };
+        let timings: [Timing; NODES] = std::array::from_fn(|_| if mixes_timings { other_timing(rng) } else { common });
+
+        let third_parties = if one_in(rng, 6) { rng.u64(1..=2) } else { 0 };
+
+        // Third-party clients keep no margin for clocks at the limit of the tolerance.
+        let at_tolerance = third_parties == 0 && one_in(rng, 4);
         #[allow(clippy::cast_possible_truncation, reason = "at most half a million")]
         let promised = (common.max_drift() * 1e6) as i64;
         let tolerated = tolerance(timings.into_iter().chain(rollout));
         let bound = if at_tolerance { tolerated } else { promised };
-        let extreme = at_tolerance || rng.u8(0..3) == 0;
+        let is_at_bound = at_tolerance || one_in(rng, 3);
         let drift = |rng: &mut Rng| {
-            if extreme { *rng.choice(&[-bound, bound]).unwrap_or(&0) } else { rng.i64(-bound..=bound) }
+            if is_at_bound { *rng.choice(&[-bound, bound]).unwrap_or(&0) } else { rng.i64(-bound..=bound) }
         };
-        let deletes = rng.u8(0..8) == 0;
-        // Both break assumptions of the theorem, and with them some of what is checked.
-        let stops_clocks = rng.u8(0..8) == 0;
-        let operator_writes_record = third_parties == 0 && !deletes && rng.u8(0..8) == 0;
+
+        let deletes = one_in(rng, 8);
+        // Stopped clocks (A5) and an operator who writes the record (A6) switch some checks off, so few seeds have
+        // them.
+        let stops_clocks = one_in(rng, 8);
+        let operator_writes_record = third_parties == 0 && !deletes && one_in(rng, 8);
         // Twice the lease of `economy` would not fit into the quiet end of a run.
         let extends = timings.iter().chain(&rollout).all(|timing| timing.lease() <= Timing::default().lease());
         let every = Self::faults(rng, extends, stops_clocks, operator_writes_record);
+
         let responses_late = slow_store(rng, timings.into_iter().chain(rollout));
-        let delays = common.poll().mul_f64(maybe(rng, 4.0));
-        // Only electors have the settings that depend on it.
-        let locks = rng.u8(0..6) == 0;
+        let max_claim_delay = common.poll().mul_f64(zero_or_up_to(rng, 4.0));
+        // Locks have neither `ends_at_first_miss` nor `aborts`, which are settings of electors.
+        let locks = one_in(rng, 6);
+        // If clocks stop, only the fence protects, so most of those seeds have a fence record.
+        let quarters_with_fence = if stops_clocks { 3 } else { 1 };
+
         Self {
             settings: timings
-                .map(|timing| Setting { timing, drift: drift(rng), delay: delays.mul_f64(rng.f64()) })
+                .map(|timing| Setting { timing, drift: drift(rng), delay: max_claim_delay.mul_f64(rng.f64()) })
                 .into(),
             rollout,
             at_tolerance,
             third_party_drift: drift(rng),
-            lose_request: maybe(rng, 0.3),
-            lose_response: maybe(rng, 0.3),
-            duplicate: maybe(rng, 0.2),
-            old_duplicate: maybe(rng, 0.5),
-            slow: maybe(rng, 0.4),
+            lose_request: zero_or_up_to(rng, 0.3),
+            lose_response: zero_or_up_to(rng, 0.3),
+            duplicate: zero_or_up_to(rng, 0.2),
+            old_duplicate: zero_or_up_to(rng, 0.5),
+            slow: zero_or_up_to(rng, 0.4),
             max_delay: common.operation_timeout() * rng.u32(1..5),
-            stale: maybe(rng, 0.5),
-            throttle: maybe(rng, 0.2),
+            stale: zero_or_up_to(rng, 0.5),
+            throttle: zero_or_up_to(rng, 0.2),
             every,
-            stubborn: maybe(rng, 0.2),
+            stubborn: zero_or_up_to(rng, 0.2),
             deletes,
-            // Where clocks stop the fence is all that holds.
-            fence: !deletes && rng.u8(0..4) < if stops_clocks { 3 } else { 1 },
+            fence: !deletes && rng.u8(0..4) < quarters_with_fence,
             third_parties,
-            third_parties_delete: third_parties > 0 && rng.u8(0..4) == 0,
+            third_parties_delete: third_parties > 0 && one_in(rng, 4),
             phase_locked: rng.u8(0..4) > 0,
             locks,
             turn: None,
             load: None,
             round_trips: Vec::new(),
-            hands_off: rng.u8(0..4) == 0,
-            guarded: rng.u8(0..3) == 0,
+            hands_off: one_in(rng, 4),
+            guarded: one_in(rng, 3),
             has_startup: false,
-            keeps_nominating: rng.u8(0..6) == 0,
-            polled_every: (rng.u8(0..6) == 0).then(|| Duration::from_millis(rng.u64(0..1_000))),
-            // Where the store is slow each heartbeat would be a miss.
-            ends_at_first_miss: !locks && responses_late.end == 0 && rng.u8(0..8) == 0,
-            aborts: !locks && rng.u8(0..4) == 0,
-            final_crash: rng.u8(0..3) == 0,
+            keeps_nominating: one_in(rng, 6),
+            polled_every: if one_in(rng, 6) { Some(Duration::from_millis(rng.u64(0..1_000))) } else { None },
+            // With a slow store, every heartbeat would be a miss.
+            ends_at_first_miss: !locks && responses_late.end == 0 && one_in(rng, 8),
+            aborts: !locks && one_in(rng, 4),
+            final_crash: one_in(rng, 3),
             responses_late,
             quiet: Duration::from_secs(480),
             end: Duration::from_secs(600),
@@ -343,29 +387,36 @@ impl Scenario {
     ) -> Vec<(Fault, Duration)> {
         let mut every = Vec::new();
         for fault in Fault::ALL {
-            let (possible, least, most) = match fault {
+            // `least` and `most` bound the mean time between two such faults, in seconds.
+            let (is_possible, least, most) = match fault {
                 Fault::Crash | Fault::Outage => (true, 10, 120),
                 Fault::Resign => (true, 3, 60),
                 Fault::Extend => (extends, 2, 20),
                 Fault::Caller => (true, 1, 10),
                 Fault::StopClock | Fault::SetBack => (stops_clocks, 5, 60),
-                Fault::RefuseWrites | Fault::Deny | Fault::Damage => (rng.u8(0..3) == 0, 10, 120),
+                Fault::RefuseWrites | Fault::Deny | Fault::Damage => (one_in(rng, 3), 10, 120),
                 Fault::DeleteRecord | Fault::RestoreRecord | Fault::ForgeRecord => (operator_writes_record, 10, 120),
                 Fault::AskToStepDown | Fault::Nominate | Fault::PauseElection => (rng.bool(), 2, 60),
                 _ => (true, 5, 90),
             };
-            if rng.bool() && possible {
-                every.push((fault, Duration::from_secs(rng.u64(least..most))));
+
+            let is_chosen = rng.bool();
+            if is_chosen && is_possible {
+                let mean = Duration::from_secs(rng.u64(least..most));
+                every.push((fault, mean));
             }
         }
         every
     }
 
-    /// The same with the first clock slow and all others fast, by this share of what the profiles tolerate.
+    /// Makes the first node's clock slow and all others fast, by `excess` times the drift that the timings tolerate.
+    /// This is the worst case for I1 when the first node leads.
     pub(crate) fn with_clocks_off_by(mut self, excess: f64) -> Self {
         #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "parts per million")]
         let drift = (tolerance(self.timings()) as f64 * excess) as i64;
-        self.settings.iter_mut().for_each(|setting| setting.drift = drift);
+        for setting in &mut self.settings {
+            setting.drift = drift;
+        }
         self.settings[0].drift = -drift;
         self.at_tolerance = true;
         self
@@ -376,9 +427,9 @@ impl Scenario {
         self.settings.iter().map(|setting| setting.timing).chain(self.rollout)
     }
 
-    /// The time between two reads of a follower that polls this often by itself.
-    pub(super) fn read_interval(&self, poll: Duration) -> Duration {
-        self.polled_every.map_or(poll, |every| every.max(Duration::from_millis(100)).min(poll))
+    /// The time between two reads of a follower with this poll interval. The leader may ask for a shorter time.
+    pub(super) fn read_interval(&self, poll_interval: Duration) -> Duration {
+        self.polled_every.map_or(poll_interval, |every| every.max(Duration::from_millis(100)).min(poll_interval))
     }
 
     pub(crate) fn is_default(&self) -> bool {
@@ -389,27 +440,18 @@ impl Scenario {
         self.every.iter().any(|(kind, _)| *kind == fault)
     }
 
-    /// Whether an operator writes the record (A6 does not hold).
+    /// Whether an operator deletes, restores or forges the record, against assumption A6. Instructions do not count.
     pub(crate) fn operator_writes_record(&self) -> bool {
         [Fault::DeleteRecord, Fault::RestoreRecord, Fault::ForgeRecord].into_iter().any(|fault| self.has(fault))
     }
 
-    /// Whether records may vanish or be restored, so that versions may recur.
+    /// Whether the record may be deleted or replaced by an earlier state, so that versions may recur.
     pub(crate) fn may_lose_record(&self) -> bool {
         self.deletes || self.third_parties_delete || self.operator_writes_record()
     }
 
-    /// Whether tokens are guaranteed to rise: only where records stay.
+    /// Whether fencing tokens must rise (I2). That is promised only if the record is never lost.
     pub(crate) fn fencing_tokens_rise(&self) -> bool {
         !self.may_lose_record()
     }
 }
-
-/// A process that restarts within this time meets its own lease.
-pub(crate) const FAST_RESTART: Duration = Duration::from_secs(1);
-
-/// How long work may drain after a voluntary end.
-pub(crate) const DRAIN: Duration = Duration::from_secs(3);
-
-/// By how much a held lease may be extended.
-pub(crate) const EXTENSION: u32 = 2;

@@ -1,11 +1,14 @@
-//! What happened in one run, or in many. A test checks that everything here was seen.
+//! Counters and histograms of what happened in one run, or in many.
+//!
+//! A test in `tests.rs` fails if any counter stays zero, because the checks prove nothing about a case that never
+//! occurs.
 
 use std::fmt::Write;
 use std::time::Duration;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $field:ident: $what:literal,)+) => {
-        /// How often each of these happened.
+        /// How often each kind of event happened.
         #[derive(Debug, Clone, Default, PartialEq, Eq)]
         pub(crate) struct Counts {
             $($(#[$doc])* pub(crate) $field: u64,)+
@@ -113,7 +116,7 @@ counts! {
     exclusion_lost_to_hypervisor: "two valid leaders at a time, one of whose clocks had stopped or was set back",
 }
 
-/// Durations by their length.
+/// A histogram of durations, in nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Histogram {
     buckets: [u64; EDGES.len() + 1],
@@ -121,7 +124,7 @@ pub(crate) struct Histogram {
     pub(crate) max: u64,
 }
 
-/// Upper edges, in nanoseconds.
+/// The exclusive upper edges of the buckets, in nanoseconds. The last bucket has none.
 const EDGES: [u64; 11] = {
     const MS: u64 = 1_000_000;
     [MS, 10 * MS, 50 * MS, 100 * MS, 250 * MS, 500 * MS, 1_000 * MS, 2_000 * MS, 5_000 * MS, 10_000 * MS, 30_000 * MS]
@@ -136,18 +139,23 @@ impl Histogram {
     }
 
     pub(crate) fn note_all(&mut self, nanos: impl IntoIterator<Item = u64>) {
-        nanos.into_iter().for_each(|nanos| self.note(nanos));
+        for nanos in nanos {
+            self.note(nanos);
+        }
     }
 
-    /// How many are at least as long as `edge`, which must be one of the edges.
+    /// How many durations are at least as long as `edge`, which must be one of `EDGES`.
     #[cfg(all(test, feature = "slow"))]
     pub(crate) fn count_from(&self, edge: Duration) -> u64 {
-        let bucket = EDGES.iter().position(|is| u128::from(*is) == edge.as_nanos()).map_or(0, |index| index + 1);
+        let position = EDGES.iter().position(|nanos| u128::from(*nanos) == edge.as_nanos());
+        let bucket = position.map_or(0, |index| index + 1);
         self.buckets[bucket..].iter().sum()
     }
 
     fn add(&mut self, other: &Self) {
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(mine, theirs)| *mine += theirs);
+        for (count, other_count) in self.buckets.iter_mut().zip(other.buckets) {
+            *count += other_count;
+        }
         self.min = self.min.into_iter().chain(other.min).min();
         self.max = self.max.max(other.max);
     }
@@ -161,12 +169,14 @@ impl Histogram {
                 format!("{} s", nanos / 1_000_000_000)
             }
         };
-        let named = |bucket: usize| match bucket {
+
+        let label = |bucket: usize| match bucket {
             0 => format!("below {}", text(EDGES[0])),
             last if last == EDGES.len() => format!("{} or more", text(EDGES[last - 1])),
             inner => format!("{} to {}", text(EDGES[inner - 1]), text(EDGES[inner])),
         };
-        (0..self.buckets.len()).map(|bucket| (named(bucket), self.buckets[bucket])).collect()
+
+        (0..self.buckets.len()).map(|bucket| (label(bucket), self.buckets[bucket])).collect()
     }
 }
 
@@ -176,20 +186,22 @@ pub(crate) struct Stats {
     pub(crate) seeds: u64,
     /// Simulated seconds.
     pub(crate) seconds: u64,
-    /// Those in which all candidates had the default timing, and the processor time that they took.
+    /// Simulated seconds of the runs in which all candidates had the default timing.
     pub(crate) default_seconds: u64,
+    /// The processor time that `default_seconds` took.
     pub(crate) default_cost: Duration,
     pub(crate) counts: Counts,
-    /// From the end of validity to the next takeover of the expired lease: all of them, and the smallest of each run.
+    /// The time from the end of a lease's validity to the takeover of that expired lease.
     pub(crate) margin: Histogram,
+    /// The smallest `margin` of each run.
     pub(crate) smallest_margin: Histogram,
-    /// From the cancelled token of a running process to the next takeover of the expired lease.
+    /// The time from the firing of the cancellation token to the takeover of an expired lease.
     pub(crate) cancelled_margin: Histogram,
-    /// From the cancelled token to the next takeover of the released lease.
+    /// The time from the firing of the cancellation token to the takeover of a released lease.
     pub(crate) handoff: Histogram,
-    /// From an applied write to a follower that has read it.
+    /// The time from an applied write until a follower has read it.
     pub(crate) lag: Histogram,
-    /// From the end of all faults to a leader.
+    /// The time from the end of all faults until there is a leader.
     pub(crate) recovery: Histogram,
     /// The longest recovery, as a share of its bound, in millionths.
     pub(crate) worst_recovery: u64,
@@ -202,6 +214,7 @@ impl Stats {
         self.default_seconds += other.default_seconds;
         self.default_cost += other.default_cost;
         self.counts.add(&other.counts);
+
         self.margin.add(&other.margin);
         self.smallest_margin.add(&other.smallest_margin);
         self.cancelled_margin.add(&other.cancelled_margin);
@@ -211,13 +224,14 @@ impl Stats {
         self.worst_recovery = self.worst_recovery.max(other.worst_recovery);
     }
 
-    /// As Markdown.
+    /// Formats the counters and the histograms as Markdown tables.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         let _ = writeln!(text, "| what | how often |\n| --- | ---: |");
         for (what, count) in self.counts.fields() {
             let _ = writeln!(text, "| {what} | {} |", grouped(count));
         }
+
         let _ = writeln!(
             text,
             "\n| time | expired lease: validity over → takeover | the smallest of each run | token cancelled → takeover | released: token cancelled → takeover | write applied → read by a follower | faults over → a leader |\n| --- | ---: | ---: | ---: | ---: | ---: | ---: |"
@@ -229,17 +243,19 @@ impl Stats {
             let cells = columns.each_ref().map(|column| grouped(column[row].1));
             let _ = writeln!(text, "| {} | {} |", columns[0][row].0, cells.join(" | "));
         }
+
         #[allow(clippy::cast_precision_loss, reason = "for people")]
         let millis = |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6);
         let least = all.map(|histogram| histogram.min.map_or("-".into(), millis));
         let most = all.map(|histogram| millis(histogram.max));
         let _ = writeln!(text, "| **least** | {} |\n| **most** | {} |", least.join(" | "), most.join(" | "));
+
         let _ = writeln!(text, "\nThe longest recovery took {} % of its bound.", self.worst_recovery / 10_000);
         text
     }
 }
 
-/// 1,234,567
+/// Formats a number with commas between its thousands, as in `1,234,567`.
 pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -6,9 +6,10 @@ use super::*;
 use crate::capacity::Workload;
 use crate::timing::Timing;
 
-/// A seed is an election of ten minutes. These take some seconds.
+/// Each seed simulates an election of ten minutes. This many seeds take some seconds of real time.
 const SEEDS: u64 = 12_000;
 
+/// Runs the seeds and returns their statistics. Panics if a seed breaks an invariant.
 fn holds(seeds: Range<u64>, threads: usize, run: impl Fn(u64, bool) -> Outcome + Sync) -> Stats {
     search(seeds, threads, run).unwrap_or_else(|found| panic!("{}", report(&found)))
 }
@@ -53,7 +54,8 @@ fn steady_loss_of_messages_ends_no_term() {
     assert_eq!((counts.terms, counts.lost_by_deadline + counts.lost_otherwise), (hours, 0));
 }
 
-/// The tolerance of a profile is exact: without it exclusion fails, so the simulator does test it.
+/// I1 holds with clocks at the drift that a profile tolerates, and fails with 5 % more. So that tolerance is exact, and
+/// the simulator is able to find a violation of I1.
 #[test]
 fn exclusion_fails_beyond_tolerated_clock_drift() {
     let broken = search(0..2_000, threads(), beyond_tolerance(1.05, Judged::Everything));
@@ -64,7 +66,8 @@ fn exclusion_fails_beyond_tolerated_clock_drift() {
     holds(0..300, threads(), beyond_tolerance(1.0, Judged::Everything));
 }
 
-/// Whatever the clocks do to exclusion: tokens rise, and the fence never refuses the latest leader.
+/// Even if clocks drift so far that I1 fails, fencing tokens rise (I2), and the fence never refuses the latest leader
+/// (I4).
 #[test]
 fn fencing_holds_when_exclusion_fails() {
     let runs = beyond_tolerance(1.5, Judged::AllButExclusion);
@@ -83,11 +86,11 @@ fn fencing_holds_when_exclusion_fails() {
 fn outage_load_of_two_hundred_followers_is_bounded() {
     let rates = outage_load(Duration::from_secs(600), Timing::default(), 201, 1);
     println!("{rates:?}");
-    // All of them read just after the same heartbeat, and some twice. In the long run there are less than half as many
-    // reads.
+    // In the busiest second all followers read just after the same heartbeat, and some read twice. The average rate is
+    // less than half of that.
     assert!(rates.calm <= 201 * 3 / 2, "{rates:?}");
-    // Each tries to claim the expired lease, with all attempts of the SDK. After that each reads once per poll, in one
-    // attempt.
+    // Each follower tries to claim the expired lease, with all attempts of the SDK. After that it reads once per poll
+    // interval, with a single attempt.
     assert!(rates.onset.max(rates.outage) <= 201 * 8, "{rates:?}");
     assert!(rates.settled <= 201 * 3 / 2, "one read each in half a poll at least: {rates:?}");
     assert!(rates.recovery <= 201 * 5, "each searches for the heartbeats of the next leader: {rates:?}");
@@ -109,7 +112,7 @@ fn outage_load_of_a_fleet_is_bounded() {
     }
 }
 
-/// The cost model, for an hour and any number of candidates.
+/// The cost model predicts the requests of a calm hour to within 2 % for writes and 4 % for reads.
 #[test]
 fn hourly_requests_match_cost_model() {
     for (_, timing) in profiles() {
@@ -130,8 +133,8 @@ fn hourly_requests_match_cost_model() {
     }
 }
 
-/// What following heartbeats costs, and how late followers are, with usual clocks and with clocks at the promised
-/// limit.
+/// Followers that time their reads by the heartbeats never read more than polling would, up to the promised limit of
+/// drift. With usual clocks they need little more than one read for each heartbeat, and see nearly all within 100 ms.
 #[test]
 fn followers_see_heartbeats_promptly_with_few_reads() {
     for (_, timing) in profiles() {
@@ -144,7 +147,7 @@ fn followers_see_heartbeats_promptly_with_few_reads() {
             println!(
                 "{timing:?}, clocks off by {drift} ppm: {reads} reads of two followers, {heartbeats} heartbeats, {late} of 2,000 seen after 100 ms"
             );
-            // At least one read every five seconds.
+            // A follower reads at least every five seconds, so a longer heartbeat interval takes two reads.
             let least = if timing.heartbeat() > Duration::from_secs(5) { 2 } else { 1 };
             if drift <= 100 {
                 assert!(reads * 100 <= heartbeats * 2 * (least * 100 + 25), "{timing:?}: {reads}");
