@@ -169,7 +169,7 @@ impl World {
                 self.trace(index, || format!("caller {id} gets {step:?}"));
                 self.end_caller(index, caller);
             }
-            // The simulated table is always usable, and no caller reenters a lock.
+            // No scenario has an unusable table, exhausted fencing tokens, or a caller that reenters a lock.
             CampaignStep::CheckTable { .. } | CampaignStep::Obstructed(_) | CampaignStep::Reenter => {
                 self.fail(format!("R13: node {index} has no reason for {step:?}"));
             }
