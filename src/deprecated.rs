@@ -147,7 +147,7 @@ impl Heartbeat<'_> {
 
 impl Lock {
     replaced! {
-        "use `token` or `cancelled`" pub fn lost(&self) -> &CancellationToken { self.state().user_token() }
+        "use `token` or `cancelled`" pub fn lost(&self) -> &CancellationToken { self.state().cancellation_token() }
     }
 }
 

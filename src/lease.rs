@@ -43,7 +43,7 @@ pub(crate) use control::{ControlSender, LeaseChange};
 pub(crate) use crash_file::{CrashFile, ReleaseFiles};
 pub(crate) use event::{Acquired, FailedRequest, LeaseEvent, LeaseObserver, NoopObserver};
 pub use fencing::FencingTokens;
-pub(crate) use fencing::{deletes_tokens, no_tokens, obstacle};
+pub(crate) use fencing::{deletes_fencing_tokens, no_fencing_tokens, obstacle};
 pub(crate) use keeper::{Command, Keeper, KeeperRuntime, Ready};
 pub(crate) use key_sets::KeySet;
 pub(crate) use pauses::PauseDetector;
@@ -54,7 +54,7 @@ pub use registry::HeldLock;
 pub(crate) use registry::{HeldLease, not_held};
 pub(crate) use release_file::{ReleaseFile, StoredRelease};
 pub(crate) use request::{
-    AcquireRequest, Candidacy, DRAIN, ElectionRequest, LockRequest, Pending, Purpose, SharedChoice, WorkLimits,
+    AcquireRequest, Candidacy, DRAIN, ElectionRequest, LockRequest, PendingReply, Purpose, SharedChoice, WorkLimits,
 };
 pub(crate) use runtime::{current_runtime, guard_blocking};
 pub(crate) use state::{LeaseState, WorkGuard};

@@ -140,7 +140,7 @@ impl Status {
         if self.role != Role::Leader {
             return None;
         }
-        self.term.as_ref().map(|term| term.token())
+        self.term.as_ref().map(|term| term.fencing_token())
     }
 
     /// How long this process has had its role.

@@ -85,7 +85,7 @@ impl Leadership {
 
     /// The fencing token of this term, which is larger than that of every earlier term. Send it with every side effect.
     pub fn fencing_token(&self) -> u64 {
-        self.control.state().token()
+        self.control.state().fencing_token()
     }
 
     /// Makes writes carry this term's fencing token, so that those of a deposed leader are refused.
@@ -423,7 +423,7 @@ impl LeadershipView {
     /// cancellation token when the lease is lost.
     #[cfg(feature = "schedule")]
     pub(crate) fn for_drain(&self) -> (Self, CancellationToken) {
-        let drain_cancellation = self.control.state().drain_token();
+        let drain_cancellation = self.control.state().drain_cancellation_token();
         let view = Self { overtime: Some(drain_cancellation.clone()), ..self.clone() };
         (view, drain_cancellation)
     }
@@ -439,7 +439,7 @@ impl LeadershipView {
     #[cfg(feature = "schedule")]
     pub(crate) async fn within_hard_limit<F: Future>(&self, work: std::pin::Pin<&mut F>) -> F::Output {
         let state = self.control.state();
-        state.step_unguarded(|| state.is_within_hard_limit(), work, drop).await
+        state.poll_unguarded(|| state.is_within_hard_limit(), work, drop).await
     }
 
     /// Whether the term continues although its work [had to stop](Self::must_stop). If heartbeats are missing, this
@@ -457,7 +457,7 @@ impl LeadershipView {
 
     /// See [`Leadership::fencing_token`].
     pub fn fencing_token(&self) -> u64 {
-        self.control.state().token()
+        self.control.state().fencing_token()
     }
 
     /// See [`Leadership::fence`].

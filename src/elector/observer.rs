@@ -8,7 +8,7 @@ use super::status_publisher::{MERGED_TRANSITION_BUFFER, MergedBuffer, StatusPubl
 use super::status_watch::StatusWatch;
 use super::transitions::{MergedTransitions, TransitionBuffer};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{AcquireRequest, ElectionRequest, LeaseObserver, Pending, Purpose};
+use crate::lease::{AcquireRequest, ElectionRequest, LeaseObserver, PendingReply, Purpose};
 use crate::lock::LockClient;
 use crate::status::{LeaderInfo, StopReason};
 use crate::store::Key;
@@ -55,7 +55,7 @@ struct ObserverInner {
 struct FollowedElection {
     publisher: Arc<StatusPublisher>,
     /// The observer's request to the keeper. The keeper follows the election until this request is dropped.
-    _pending: Pending,
+    _pending: PendingReply,
 }
 
 /// Builds an [`Observer`]; see [`Observer::builder`].

@@ -279,7 +279,7 @@ impl Elector {
     async fn call_on_demoted<S: Service>(&self, service: &mut S, term: &TermControl) {
         let state = term.state();
         let demoted = Demoted {
-            fencing_token: state.token(),
+            fencing_token: state.fencing_token(),
             reason: state.reason().unwrap_or(EndReason::Resigned),
             held_for: match state.cancelled_at() {
                 Some(cancelled_at) => cancelled_at.since(state.since()),
@@ -296,7 +296,7 @@ impl Elector {
             is_first_poll || state.is_within_hard_limit()
         };
 
-        let callback = async { state.step_while(may_poll, pin!(service.on_demoted(demoted))).await };
+        let callback = async { state.poll_while(may_poll, pin!(service.on_demoted(demoted))).await };
         self.run_callback("on_demoted", callback, self.work_timeout(term)).await;
     }
 
@@ -304,7 +304,7 @@ impl Elector {
         let state = term.state();
         let held_for = state.held_for();
         let ended = TermEnded {
-            fencing_token: state.token(),
+            fencing_token: state.fencing_token(),
             reason: state.reason().unwrap_or(EndReason::Resigned),
             outcome,
             held_for,
@@ -474,7 +474,7 @@ impl Elector {
         let mut late_result = None;
         let keep_late_result = |result| late_result = Some(result);
         let limited_work =
-            async move { state.step_unguarded(|| state.is_within_hard_limit(), work.as_mut(), keep_late_result).await };
+            async move { state.poll_unguarded(|| state.is_within_hard_limit(), work.as_mut(), keep_late_result).await };
 
         let timeout = self.feed_watchdog_until(self.work_timeout(term));
         let outcome = work::run(limited_work, timeout, || term.is_over()).await;

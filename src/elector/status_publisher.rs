@@ -417,7 +417,7 @@ impl LeaseObserver for StatusPublisher {
 
         match event {
             // Requests to the store.
-            LeaseEvent::StoreAnswered { has_written } => {
+            LeaseEvent::StoreResponded { has_written } => {
                 self.record_watchdog_age();
                 self.on_store_response(has_written);
             }
@@ -703,7 +703,7 @@ impl StatusPublisher {
 
     fn on_elected(&self, acquired: &Acquired<'_>) {
         let lease = acquired.state;
-        let fencing_token = lease.token();
+        let fencing_token = lease.fencing_token();
 
         // The term is stored before the status changes, so that a caller who sees this process lead can use or end the
         // term.

@@ -50,7 +50,7 @@ impl TermControl {
             shared: Arc::new(Shared {
                 state: Arc::clone(acquired.state),
                 control: acquired.control.clone(),
-                fence: Fence::new(acquired.state.token(), acquired.fence_check.clone()),
+                fence: Fence::new(acquired.state.fencing_token(), acquired.fence_check.clone()),
                 leadership_exists: AtomicBool::new(false),
                 has_work_begun: AtomicBool::new(false),
                 is_handed_off: AtomicBool::new(false),
@@ -78,7 +78,7 @@ impl TermControl {
     /// A cancellation token for user code.
     pub(super) fn cancellation_token(&self) -> CancellationToken {
         self.drop_signs().note_cancellation_token_taken();
-        self.state().user_token().child_token()
+        self.state().cancellation_token().child_token()
     }
 
     /// Waits until the cancellation token has fired. Only for user code, because the wait is recorded in the
@@ -131,7 +131,7 @@ impl TermControl {
         Some(EndedTerm {
             at: state.finished_at()?,
             reason: state.reason()?,
-            fencing_token: state.token(),
+            fencing_token: state.fencing_token(),
             handed_off: self.is_handed_off(),
             failures,
         })
@@ -204,6 +204,6 @@ impl TermControl {
 
 impl std::fmt::Debug for TermControl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TermControl").field("token", &self.state().token()).finish_non_exhaustive()
+        f.debug_struct("TermControl").field("token", &self.state().fencing_token()).finish_non_exhaustive()
     }
 }

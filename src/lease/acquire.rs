@@ -315,9 +315,11 @@ impl<'a> Acquisition<'a> {
             CampaignStep::Probe(until) => return Box::pin(self.probe(until)).await,
             CampaignStep::Obstructed(failure) => return self.report(LeaseEvent::Obstacle(Some(&self.error(failure)))),
             CampaignStep::CheckTable { is_try } => Box::pin(self.check_table(is_try)).await,
-            CampaignStep::ReadFence => {
-                context.store.sealed_token(&self.request.key).await.map(|seen| self.campaign.fence_read_succeeded(seen))
-            }
+            CampaignStep::ReadFence => context
+                .store
+                .sealed_fencing_token(&self.request.key)
+                .await
+                .map(|seen| self.campaign.fence_read_succeeded(seen)),
             CampaignStep::Claim { .. } | CampaignStep::Reenter | CampaignStep::Held | CampaignStep::Fail(_) => return,
         };
         if let Err(error) = prepared {
@@ -438,7 +440,7 @@ impl<'a> Acquisition<'a> {
     }
 
     /// What a claim writes besides the lease.
-    fn fields(&self, lease_format: LeaseFormat, token_trusted: bool) -> RecordFields {
+    fn fields(&self, lease_format: LeaseFormat, fencing_token_trusted: bool) -> RecordFields {
         let (settings, request) = (&self.context.settings, &self.request);
         let others = self.last_read.iter().flat_map(|read| &read.replaced);
         let replaced = others.filter(|name| !request.lock().attributes.iter().any(|(kept, _)| kept == *name));
@@ -456,7 +458,7 @@ impl<'a> Acquisition<'a> {
             attributes: request.lock().attributes.clone(),
             removed,
             acquired_at: self.context.wall_text(),
-            token_change: fencing::token_change(settings.fencing, token_trusted),
+            token_change: fencing::token_change(settings.fencing, fencing_token_trusted),
             sealed: None,
             end: None,
             is_crash: false,
@@ -466,19 +468,20 @@ impl<'a> Acquisition<'a> {
 
     fn begin_claim(&mut self, expected: Option<&Version>, holder: Holder) -> Box<LeaseDriver> {
         let (key, election) = (&self.request.key, self.request.election());
-        let ((format, token_trusted), last_term) = self.context.with_cached(key, |cached| {
+        let ((format, fencing_token_trusted), last_term) = self.context.with_cached(key, |cached| {
             // Only elections have a history.
             let last_term = election.and_then(|_| cached.seen.as_ref()?.replaced_by_claim_on(expected?));
             (self.claim_format(cached, expected), last_term)
         });
-        let (mut fields, observer) = (self.fields(format, token_trusted), Arc::clone(&self.request.observer));
+        let (mut fields, observer) = (self.fields(format, fencing_token_trusted), Arc::clone(&self.request.observer));
         let read = self.last_read.as_ref().filter(|read| Some(&read.version) == expected);
         if let Some(data) = read.and_then(|read| read.moved.clone()) {
             fields.move_data(data);
         }
-        let driver = LeaseDriver::new(Arc::clone(&self.context), key.clone(), holder, token_trusted, fields, observer)
-            .with_rank(self.request.rank())
-            .with_release_files(self.request.limits.as_ref().map(|limits| &limits.release_files));
+        let driver =
+            LeaseDriver::new(Arc::clone(&self.context), key.clone(), holder, fencing_token_trusted, fields, observer)
+                .with_rank(self.request.rank())
+                .with_release_files(self.request.limits.as_ref().map(|limits| &limits.release_files));
         self.last_term = last_term;
         Box::new(driver)
     }

@@ -267,7 +267,7 @@ impl Context {
             }
             (outcome, cached.known.observation.held_until())
         });
-        observer.on_event(LeaseEvent::StoreAnswered { has_written: false });
+        observer.on_event(LeaseEvent::StoreResponded { has_written: false });
         if outcome != ObserveOutcome::Stale {
             observer.on_event(LeaseEvent::Observed { found, outcome, held_until });
         }

@@ -98,7 +98,7 @@ impl Drop for CrashFile {
 
 /// What the last owner has left.
 #[derive(Debug)]
-pub(crate) struct Left {
+pub(crate) struct Predecessor {
     /// With the moment from which it may be sent.
     pub(crate) release: Option<(StoredRelease, Moment)>,
     pub(crate) claims_from: Moment,
@@ -126,19 +126,19 @@ impl CrashFile {
     }
 
     /// Returns `true` once: only the first campaign looks for a predecessor.
-    pub(crate) fn begin_look(&self) -> bool {
+    pub(crate) fn begin_recovery(&self) -> bool {
         !self.has_looked.swap(true, Ordering::Relaxed)
     }
 
     /// `None` while another process has the file.
-    pub(crate) fn succeed(&self, timing: Timing, now: Moment) -> Option<Left> {
+    pub(crate) fn take_over(&self, timing: Timing, now: Moment) -> Option<Predecessor> {
         let mut mark = self.lock()?;
         let release = ReleaseFile::read(self.file()).ok().flatten();
         let found = self.line().ok().and_then(|line| parse(&line));
         let releases_at =
             mark.take_over(found, release.is_some(), all_poll_within(timing.poll(), timing.heartbeat()), now);
         self.mark(&mark);
-        Some(Left { release: release.zip(releases_at), claims_from: mark.claims_from })
+        Some(Predecessor { release: release.zip(releases_at), claims_from: mark.claims_from })
     }
 
     /// Whether releases may be stored. A file that was locked at the start is taken once its owner has gone. The release of

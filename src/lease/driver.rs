@@ -38,7 +38,7 @@ pub(crate) struct LeaseDriver {
     key: Key,
     holder: Holder,
     /// Whether the record that was claimed guarantees that the token is new (R6).
-    token_trusted: bool,
+    fencing_token_trusted: bool,
     record: RecordChanges,
     observer: Arc<dyn LeaseObserver>,
     in_flight: RequestsInFlight,
@@ -65,7 +65,7 @@ impl LeaseDriver {
         context: Arc<Context>,
         key: Key,
         holder: Holder,
-        token_trusted: bool,
+        fencing_token_trusted: bool,
         fields: RecordFields,
         observer: Arc<dyn LeaseObserver>,
     ) -> Self {
@@ -75,7 +75,7 @@ impl LeaseDriver {
             context,
             key,
             holder,
-            token_trusted,
+            fencing_token_trusted,
             record: RecordChanges::new(fields),
             observer,
             in_flight: RequestsInFlight::default(),
@@ -104,7 +104,7 @@ impl LeaseDriver {
     }
 
     pub(super) fn fencing_token_is_trusted(&self) -> bool {
-        self.token_trusted
+        self.fencing_token_trusted
     }
 
     pub(super) fn acquired_at(&self) -> &str {
@@ -217,9 +217,9 @@ impl LeaseDriver {
     }
 
     /// Replaces the claim's token by the one that was sealed in the fence record.
-    pub(super) fn set_sealed_token(&mut self, token: u64) {
+    pub(super) fn set_sealed_fencing_token(&mut self, token: u64) {
         if token != self.holder.fencing_token() {
-            self.record.set_sealed_token(token);
+            self.record.set_sealed_fencing_token(token);
         }
         self.holder.set_fencing_token(token);
     }
@@ -422,7 +422,7 @@ impl LeaseDriver {
     fn on_applied(&mut self, write: &Write, record: Option<&StoredItem>, sent: SentAt, now: Moment, jitter: f64) {
         self.found_version(&write.version);
         self.observe_own_write(write, record.map(StoredItem::seen), sent, now);
-        self.observer.on_event(LeaseEvent::StoreAnswered { has_written: true });
+        self.observer.on_event(LeaseEvent::StoreResponded { has_written: true });
         // The margin of this renewal, taken before its answer extends the lease.
         let margin = self.holder.held_until().map_or(Duration::ZERO, |until| until.since(now));
         let jitter = match write.kind {

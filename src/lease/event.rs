@@ -29,7 +29,7 @@ pub(crate) enum FailedRequest {
 /// An event of a lease, or of the record that a candidate follows.
 pub(crate) enum LeaseEvent<'a> {
     /// The store answered. `has_written`: it has applied a write, which it may refuse while it answers reads.
-    StoreAnswered { has_written: bool },
+    StoreResponded { has_written: bool },
     /// The record as it is now. `held_until`: when its lease expires unless it changes; `None` if it is free.
     Observed { found: &'a StoredItem, outcome: ObserveOutcome, held_until: Option<Moment> },
     /// The lease in the record has expired.

@@ -33,25 +33,27 @@ pub enum FencingTokens {
     Disabled,
 }
 
-pub(crate) fn no_tokens(why: &str) -> Error {
+pub(crate) fn no_fencing_tokens(why: &str) -> Error {
     Error::new(ErrorKind::FencingUnavailable, format!("there are no fencing tokens here: {why}"))
 }
 
-pub(crate) fn deletes_tokens() -> Error {
-    no_tokens("a deleted record forgets its token; delete on release only with fencing_tokens(FencingTokens::Disabled)")
+pub(crate) fn deletes_fencing_tokens() -> Error {
+    no_fencing_tokens(
+        "a deleted record forgets its token; delete on release only with fencing_tokens(FencingTokens::Disabled)",
+    )
 }
 
-/// Why a lock has no fencing token, if it has none. `token_trusted`: the record that was claimed guarantees a new one.
-pub(crate) fn obstacle(fencing: FencingTokens, format: LeaseFormat, token_trusted: bool) -> Option<Error> {
+/// Why a lock has no fencing token, if it has none. `fencing_token_trusted`: the record that was claimed guarantees a new one.
+pub(crate) fn obstacle(fencing: FencingTokens, format: LeaseFormat, fencing_token_trusted: bool) -> Option<Error> {
     match (fencing, format) {
         (FencingTokens::Disabled, _) => {
-            Some(no_tokens("they are switched off; set fencing_tokens(FencingTokens::LockRecord)"))
+            Some(no_fencing_tokens("they are switched off; set fencing_tokens(FencingTokens::LockRecord)"))
         }
-        (FencingTokens::LockRecord, LeaseFormat::Milliseconds) => Some(no_tokens(
+        (FencingTokens::LockRecord, LeaseFormat::Milliseconds) => Some(no_fencing_tokens(
             "this record is shared with Java clients, which forget them; \
              set fencing_tokens(FencingTokens::FenceRecord)",
         )),
-        (FencingTokens::LockRecord, LeaseFormat::GoDuration) if !token_trusted => Some(no_tokens(
+        (FencingTokens::LockRecord, LeaseFormat::GoDuration) if !fencing_token_trusted => Some(no_fencing_tokens(
             "another client has written this record, and may have restored an old fencing token; \
              set fencing_tokens(FencingTokens::FenceRecord), or use another key once no other client is left",
         )),
@@ -61,10 +63,10 @@ pub(crate) fn obstacle(fencing: FencingTokens, format: LeaseFormat, token_truste
 
 /// What a claim does to the token in the record. It removes a token that is not trusted, so that no later holder relies
 /// on it, and one that can't be read: this crate's mark on the record would cover the damage.
-pub(crate) fn token_change(fencing: FencingTokens, token_trusted: bool) -> TokenChange {
+pub(crate) fn token_change(fencing: FencingTokens, fencing_token_trusted: bool) -> TokenChange {
     match fencing {
-        FencingTokens::Disabled if token_trusted => TokenChange::Keep,
-        FencingTokens::LockRecord if token_trusted => TokenChange::Set,
+        FencingTokens::Disabled if fencing_token_trusted => TokenChange::Keep,
+        FencingTokens::LockRecord if fencing_token_trusted => TokenChange::Set,
         FencingTokens::FenceRecord => TokenChange::Set,
         FencingTokens::Disabled | FencingTokens::LockRecord => TokenChange::Forget,
     }

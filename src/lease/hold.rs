@@ -263,7 +263,7 @@ fn grant(
     let acquired = Acquired {
         state,
         control: Arc::downgrade(&control),
-        fence_check: fenced.then(|| context.store.fence_check(key, state.token())),
+        fence_check: fenced.then(|| context.store.fence_check(key, state.fencing_token())),
         acquired_at: driver.acquired_at(),
     };
     driver.observer().on_event(LeaseEvent::Acquired(&acquired));
@@ -272,7 +272,7 @@ fn grant(
         state: Arc::clone(state),
         control,
         content: Arc::clone(driver.content()),
-        token_trusted: driver.fencing_token_is_trusted(),
+        fencing_token_trusted: driver.fencing_token_is_trusted(),
     });
     // A leadership is unique; the same client may acquire any other lock once more.
     let reentrant = if request.is_election() { Weak::new() } else { Arc::downgrade(&lease) };

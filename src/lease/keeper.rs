@@ -85,7 +85,7 @@ impl Keeper {
     }
 
     /// The error for a caller whose task ended without an answer: with the keeper, or by a panic of its own.
-    pub(crate) fn no_answer(&self) -> Error {
+    pub(crate) fn no_reply_error(&self) -> Error {
         if self.context.keeper_has_ended() {
             return keeper_ended();
         }
@@ -112,7 +112,7 @@ impl Keeper {
             catch_panic(|| drop(answer.send(done)));
         };
         self.send(Command::Call(call.boxed(), self.permit().await?))?;
-        result.await.unwrap_or_else(|_| Err(self.no_answer()))
+        result.await.unwrap_or_else(|_| Err(self.no_reply_error()))
     }
 
     /// Waits on the keeper's timer. Fails immediately once the keeper has ended, so a loop that ignored the error would spin.
@@ -352,7 +352,7 @@ mod tests {
         fn on_event(&self, event: LeaseEvent<'_>) {
             let name = match event {
                 LeaseEvent::Renewed { .. } => "renewed",
-                LeaseEvent::StoreAnswered { .. } => "store_answered",
+                LeaseEvent::StoreResponded { .. } => "store_answered",
                 LeaseEvent::Ended { reason: EndReason::KeeperFailed, .. } => "ended",
                 LeaseEvent::Released { .. } => "released",
                 LeaseEvent::TaskFailed => "task_failed",

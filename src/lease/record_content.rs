@@ -83,7 +83,7 @@ impl RecordChanges {
     }
 
     /// Renewals write the token of the fence record into the lock's record too, for readers that only know that one.
-    pub(super) fn set_sealed_token(&mut self, token: u64) {
+    pub(super) fn set_sealed_fencing_token(&mut self, token: u64) {
         Arc::make_mut(&mut self.fields).sealed = Some(token);
     }
 

@@ -110,7 +110,7 @@ pub(crate) struct HeldLease {
     /// Swapped, never changed in place: users that copy it in a loop do not block the keeper (R10).
     pub(crate) content: Arc<ArcSwap<RecordContent>>,
     /// Whether the record that was claimed guarantees that the token is new (R6).
-    pub(crate) token_trusted: bool,
+    pub(crate) fencing_token_trusted: bool,
 }
 
 impl HeldLease {
@@ -121,7 +121,7 @@ impl HeldLease {
             state: Arc::clone(&self.state),
             control: Arc::new(self.control.lend()),
             content: Arc::clone(&self.content),
-            token_trusted: self.token_trusted,
+            fencing_token_trusted: self.fencing_token_trusted,
         }
     }
 }

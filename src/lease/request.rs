@@ -268,7 +268,7 @@ impl AcquireRequest {
 }
 
 /// Receives the answer.
-pub(crate) type Pending = oneshot::Receiver<AcquireResult>;
+pub(crate) type PendingReply = oneshot::Receiver<AcquireResult>;
 
 /// `Ok(None)`: the lock is held, and [`WaitPolicy::Try`] does not wait.
 pub(crate) type AcquireResult = Result<Option<Arc<HeldLease>>, Error>;

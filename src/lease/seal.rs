@@ -38,7 +38,7 @@ pub(super) async fn seal(
         match step {
             SealStep::Done(token) => {
                 *driver.sealing() = None;
-                driver.set_sealed_token(token);
+                driver.set_sealed_fencing_token(token);
                 return Ok(());
             }
             SealStep::GiveUp => return Err(last_error.unwrap_or_else(|| too_late(key))),

@@ -222,7 +222,7 @@ impl LeaseState {
         self.guard_until(self.cancelled(), || self.is_valid(), work).await
     }
 
-    /// Runs `work` while it [`may_step`](Self::step_while), and drops it when `cancelled` completes.
+    /// Runs `work` while it [`may_step`](Self::poll_while), and drops it when `cancelled` completes.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
     pub(crate) async fn guard_until<F: Future>(
         &self,
@@ -233,7 +233,7 @@ impl LeaseState {
         let work = pin!(work);
         tokio::select! { biased;
             () = cancelled => None,
-            output = self.step_while(may_step, work) => Some(output),
+            output = self.poll_while(may_step, work) => Some(output),
         }
     }
 
@@ -245,7 +245,7 @@ impl LeaseState {
     ///
     /// The work is pinned by the caller, so that this future does not hold a second copy of it.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
-    pub(crate) async fn step_while<F: Future>(&self, may_step: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
+    pub(crate) async fn poll_while<F: Future>(&self, may_step: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
         loop {
             let stepped =
                 poll_fn(|context| if may_step() { work.as_mut().poll(context).map(Some) } else { Poll::Ready(None) });
@@ -268,7 +268,7 @@ impl LeaseState {
     ///
     /// If the work returns in that poll, `on_late_output` gets its output.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
-    pub(crate) async fn step_unguarded<F: Future>(
+    pub(crate) async fn poll_unguarded<F: Future>(
         &self,
         within_hard_limit: impl Fn() -> bool,
         work: Pin<&mut F>,
@@ -276,7 +276,7 @@ impl LeaseState {
     ) -> F::Output {
         let mut work =
             Unguarded { work, is_suspended: false, lease: self, within_hard_limit: &within_hard_limit, on_late_output };
-        self.step_while(&within_hard_limit, pin!(poll_fn(|context| work.poll(context)))).await
+        self.poll_while(&within_hard_limit, pin!(poll_fn(|context| work.poll(context)))).await
     }
 
     /// Whether work that was told to stop may still go on, because no other process can hold the lease yet (R7).
@@ -302,7 +302,7 @@ impl LeaseState {
 
     /// A token for work that begins during the drain. Ask for it before the drain.
     #[cfg(feature = "schedule")]
-    pub(crate) fn drain_token(&self) -> CancellationToken {
+    pub(crate) fn drain_cancellation_token(&self) -> CancellationToken {
         self.drain_token.get_or_init(|| UserToken(CancellationToken::new())).0.child_token()
     }
 
@@ -415,7 +415,7 @@ impl LeaseState {
     }
 
     /// The parent of every token that users get.
-    pub(crate) fn user_token(&self) -> &CancellationToken {
+    pub(crate) fn cancellation_token(&self) -> &CancellationToken {
         &self.user_token.0
     }
 
@@ -423,7 +423,7 @@ impl LeaseState {
         self.reason.get().copied()
     }
 
-    pub(crate) fn token(&self) -> u64 {
+    pub(crate) fn fencing_token(&self) -> u64 {
         self.token
     }
 
@@ -458,7 +458,7 @@ impl LeaseState {
     }
 
     /// Waits until a shorter lease moves the deadline forward. Create this before reading [`Self::remaining`].
-    pub(crate) fn lowered(&self) -> impl Future<Output = ()> + Send + '_ {
+    pub(crate) fn deadline_moved_earlier(&self) -> impl Future<Output = ()> + Send + '_ {
         let before = self.lowered.load(Ordering::Acquire);
         self.waiting.until(move || (self.lowered.load(Ordering::Acquire) != before).then_some(()))
     }
@@ -469,7 +469,7 @@ impl LeaseState {
     }
 }
 
-/// See [`LeaseState::step_unguarded`].
+/// See [`LeaseState::poll_unguarded`].
 struct Unguarded<'a, F: Future, L: Fn() -> bool, O: FnMut(F::Output)> {
     work: Pin<&'a mut F>,
     /// The work has begun, and has neither returned nor panicked.

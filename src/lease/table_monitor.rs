@@ -46,18 +46,18 @@ pub(crate) async fn watch(context: Arc<Context>, mut last: TableCheck) {
                     .await;
             }
             // The table was compatible before, and an outage does not change that.
-            TableCheck::Unanswered if context.table_state.was_checked() => {
+            TableCheck::NoResponse if context.table_state.was_checked() => {
                 tokio::time::sleep(scattered(CHECK_PERIOD)).await;
             }
-            TableCheck::Unanswered => {
+            TableCheck::NoResponse => {
                 tokio::time::sleep(scattered(backoff)).await;
                 backoff = (backoff * 2).min(MAX_BACKOFF);
                 // Any answered request ends the wait. One from before this pause may do so too, which costs a check.
-                let _ = tokio::time::timeout(backoff, context.table_state.answered.notified()).await;
+                let _ = tokio::time::timeout(backoff, context.table_state.store_responded.notified()).await;
             }
         }
         last = check(&context).await.0;
-        if last != TableCheck::Unanswered {
+        if last != TableCheck::NoResponse {
             backoff = MIN_BACKOFF;
         }
         if context.table_state.expiry_failure().is_some() {
@@ -95,7 +95,7 @@ pub(super) async fn check_before_claim(context: &Context, is_try: bool) -> Resul
             match check(context).await {
                 (TableCheck::Compatible | TableCheck::Incompatible, _) => state.permitted.notify_one(),
                 (TableCheck::Denied, _) => {}
-                (TableCheck::Unanswered, outcome) => return outcome,
+                (TableCheck::NoResponse, outcome) => return outcome,
             }
         }
         Ok(())

@@ -31,7 +31,7 @@ pub(crate) struct TableState {
     /// Why the latest question for that attribute has failed.
     ttl_failure: Mutex<Option<ErrorKind>>,
     /// Notified of every request that the store answers.
-    pub(crate) answered: Arc<Notify>,
+    pub(crate) store_responded: Arc<Notify>,
 }
 
 /// The result of one check of the table.
@@ -40,7 +40,7 @@ pub(crate) enum TableCheck {
     Compatible,
     Incompatible,
     Denied,
-    Unanswered,
+    NoResponse,
 }
 
 impl TableState {
@@ -133,7 +133,7 @@ impl TableState {
             Some(ErrorKind::TableIncompatible) => TableCheck::Incompatible,
             Some(ErrorKind::AccessDenied) => TableCheck::Denied,
             // A missing table, or one that is not ready, fails every other request too.
-            Some(_) => TableCheck::Unanswered,
+            Some(_) => TableCheck::NoResponse,
         };
         match check {
             TableCheck::Compatible | TableCheck::Incompatible => {
@@ -143,7 +143,7 @@ impl TableState {
                 self.end_pending();
             }
             // The last result stands.
-            TableCheck::Denied | TableCheck::Unanswered => {}
+            TableCheck::Denied | TableCheck::NoResponse => {}
         }
         check
     }
@@ -154,16 +154,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_check_result_stands_until_next_answer() {
+    fn table_check_result_stands_until_next_response() {
         let table_state = TableState::default();
         let failed = |kind| Err(Error::new(kind, "injected"));
-        assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::Unanswered);
+        assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::NoResponse);
         assert!(!table_state.was_checked() && table_state.obstacle().is_none());
         assert_eq!(table_state.note(&Ok(())), TableCheck::Compatible);
         assert_eq!(table_state.note(&failed(ErrorKind::AccessDenied)), TableCheck::Denied);
         assert!(table_state.was_checked() && table_state.obstacle().is_none());
         assert_eq!(table_state.note(&failed(ErrorKind::TableIncompatible)), TableCheck::Incompatible);
-        assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::Unanswered);
+        assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::NoResponse);
         assert!(!table_state.was_checked() && table_state.obstacle().is_some(), "an outage changes nothing");
         assert_eq!(table_state.note(&Ok(())), TableCheck::Compatible);
         assert!(table_state.was_checked() && table_state.obstacle().is_none());

@@ -31,7 +31,7 @@ impl WriteFailures {
                 self.since = None;
             }
             // The table has applied a write, or has checked the condition of a probe.
-            LeaseEvent::StoreAnswered { has_written: true } | LeaseEvent::MayClaim(None) => self.since = None,
+            LeaseEvent::StoreResponded { has_written: true } | LeaseEvent::MayClaim(None) => self.since = None,
             _ => {}
         }
     }

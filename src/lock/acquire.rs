@@ -16,7 +16,9 @@ use super::lock_events::{FailureLog, LockEvents};
 use super::scope;
 use super::session_monitor::{Callback, SessionMonitor};
 use crate::error::{BoxError, Error, ErrorKind};
-use crate::lease::{AcquireRequest, FencingTokens, LockRequest, Purpose, WorkLimits, deletes_tokens, learn_expiry};
+use crate::lease::{
+    AcquireRequest, FencingTokens, LockRequest, Purpose, WorkLimits, deletes_fencing_tokens, learn_expiry,
+};
 use crate::protocol::{Creation, MAX_CHOICES, Reentry, Takeover, WaitPolicy};
 use crate::store::{DataChange, Key};
 
@@ -460,7 +462,7 @@ impl Acquire {
         }
 
         if settings.delete_on_release && context.settings.fencing != FencingTokens::Disabled {
-            return Err(deletes_tokens());
+            return Err(deletes_fencing_tokens());
         }
         if let Some(period) = refresh {
             check_refresh_period(period, context.settings.timing.lease())?;

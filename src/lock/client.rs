@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::handle::Lock;
 use super::tries::Tries;
 use crate::error::Error;
-use crate::lease::{AcquireRequest, Command, Context, Keeper, Pending};
+use crate::lease::{AcquireRequest, Command, Context, Keeper, PendingReply};
 use crate::protocol::{ReleaseOutcome, Renewal};
 use crate::store::Key;
 use crate::timing::Timing;
@@ -182,7 +182,7 @@ impl LockClient {
 
     /// Sends a request to the keeper without waiting for a slot in its command queue. Returns the receiver of the reply.
     /// Dropping that receiver withdraws the request.
-    pub(crate) fn send(&self, request: AcquireRequest) -> Result<Pending, Error> {
+    pub(crate) fn send(&self, request: AcquireRequest) -> Result<PendingReply, Error> {
         let (reply_sender, reply) = oneshot::channel();
         self.keeper.send(Command::Acquire(Box::new(request), reply_sender, None))?;
         Ok(reply)
@@ -195,7 +195,7 @@ impl LockClient {
         let (reply_sender, reply) = oneshot::channel();
         self.keeper.send(Command::Acquire(Box::new(request), reply_sender, Some(permit)))?;
 
-        let lease = reply.await.unwrap_or_else(|_| Err(self.keeper.no_answer()))?;
+        let lease = reply.await.unwrap_or_else(|_| Err(self.keeper.no_reply_error()))?;
         Ok(lease.map(|lease| Lock::new(lease, &self.keeper)))
     }
 }

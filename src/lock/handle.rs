@@ -15,7 +15,7 @@ use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
 use crate::lease::{
     ClientSettings, Context, FencingTokens, HeldLease, Keeper, LeaseChange, LeaseState, RecordContent, WorkGuard,
-    deletes_tokens, guard_blocking, no_randomness, no_tokens, not_held, obstacle,
+    deletes_fencing_tokens, guard_blocking, no_fencing_tokens, no_randomness, not_held, obstacle,
 };
 use crate::protocol::{EndReason, ReleaseOutcome, Renewal, SealOutcome, Urgency};
 use crate::store::{DataChange, Key, LeaseFormat, Seal, check_data};
@@ -96,9 +96,9 @@ impl Lock {
     /// [`ErrorKind::FencingUnavailable`] where fencing tokens are not guaranteed to rise: see [`FencingTokens`].
     pub fn fencing_token(&self) -> Result<u64, Error> {
         let format = self.content().format.unwrap_or(LeaseFormat::GoDuration);
-        match obstacle(self.settings().fencing, format, self.lease.token_trusted) {
+        match obstacle(self.settings().fencing, format, self.lease.fencing_token_trusted) {
             Some(error) => Err(error),
-            None => Ok(self.lease.state.token()),
+            None => Ok(self.lease.state.fencing_token()),
         }
     }
 
@@ -143,7 +143,7 @@ impl Lock {
     /// A [`CancellationToken`] that is cancelled when [`cancelled`](Self::cancelled) completes. If you cancel it
     /// yourself, only the work that uses it stops.
     pub fn token(&self) -> CancellationToken {
-        self.lease.state.user_token().child_token()
+        self.lease.state.cancellation_token().child_token()
     }
 
     /// Whether a heartbeat has failed since the last one that succeeded, or had no response within
@@ -434,7 +434,7 @@ impl Release {
 
     fn check(&self) -> Result<(), Error> {
         if self.delete && self.lock.settings().fencing != FencingTokens::Disabled {
-            return Err(deletes_tokens());
+            return Err(deletes_fencing_tokens());
         }
         check_data(&self.data)
     }
@@ -494,16 +494,16 @@ impl Lock {
     /// Dropping the future drops the request in flight, which may have been applied.
     pub async fn restore_fence(&self) -> Result<bool, Error> {
         if self.settings().fencing != FencingTokens::FenceRecord {
-            return Err(no_tokens("there is no fence record; set fencing_tokens(FencingTokens::FenceRecord)"));
+            return Err(no_fencing_tokens("there is no fence record; set fencing_tokens(FencingTokens::FenceRecord)"));
         }
 
         let keeper = &self.keeper;
-        let fencing_token = self.state().token();
+        let fencing_token = self.state().fencing_token();
         let mut tries = Tries::within(keeper, OPERATOR_PATIENCE);
 
         let read = |context: Arc<Context>| {
             let key = self.key().clone();
-            async move { context.store.sealed_token(&key).await }
+            async move { context.store.sealed_fencing_token(&key).await }
         };
         let seen = tries.send(|| keeper.call(read)).await?;
         match seen {

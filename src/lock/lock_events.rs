@@ -64,7 +64,7 @@ impl LeaseObserver for LockEvents {
         };
 
         match event {
-            LeaseEvent::StoreAnswered { has_written } => {
+            LeaseEvent::StoreResponded { has_written } => {
                 if has_written {
                     *self.last_error.lock() = None;
                 }
@@ -73,7 +73,9 @@ impl LeaseObserver for LockEvents {
                     self.report_recovery();
                 }
             }
-            LeaseEvent::Acquired(acquired) => self.send(LockEvent::Acquired { fencing_token: acquired.state.token() }),
+            LeaseEvent::Acquired(acquired) => {
+                self.send(LockEvent::Acquired { fencing_token: acquired.state.fencing_token() })
+            }
             LeaseEvent::Ended { state, reason } => {
                 let last_error = self.last_error.lock().take();
                 self.send(LockEvent::Ended { reason, held: state.held_for(), last_error });

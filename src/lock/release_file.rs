@@ -43,7 +43,7 @@ impl LockClient {
     ///
     /// Returns the earliest moment at which this process may claim. `name` names the election or group in a warning.
     pub(crate) async fn succeed(&self, file: &CrashFile, name: &str, is_own: impl Fn(&Key) -> bool + Send) -> Moment {
-        let is_first_call = file.begin_look();
+        let is_first_call = file.begin_recovery();
         if !is_first_call {
             return Moment::default();
         }
@@ -54,7 +54,7 @@ impl LockClient {
         let mut claims_from = Moment::default();
         loop {
             match recovery.step(clock.now()) {
-                CrashRecoveryStep::Lock => match file.succeed(self.timing(), clock.now()) {
+                CrashRecoveryStep::Lock => match file.take_over(self.timing(), clock.now()) {
                     Some(left_behind) => {
                         let (own_release, releases_at) =
                             left_behind.release.filter(|(release, _)| is_own(&release.key)).unzip();

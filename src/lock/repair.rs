@@ -114,10 +114,10 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
     // The repaired record always gets a fencing token, because without one the lock would never have fencing tokens
     // again. By calling `repair`, the operator guarantees that no term has had a larger one.
     let largest_seen = context.with_cached(key, |cached| cached.known.observation.next_fencing_token() - 1);
-    let fencing_token = match (Store::sound_token(&item), options.above) {
+    let fencing_token = match (Store::sound_fencing_token(&item), options.above) {
         (Some(stored), above) => stored.max(above.unwrap_or(largest_seen)),
         (None, Some(above)) => above,
-        (None, None) if Store::has_absurd_token(&item) => return Err(needs_above(key)),
+        (None, None) if Store::has_absurd_fencing_token(&item) => return Err(needs_above(key)),
         (None, None) => largest_seen,
     };
     if fencing_token >= MAX_FENCING_TOKEN {
@@ -137,7 +137,7 @@ async fn repair_record(context: &Context, key: &Key, options: RepairOptions) -> 
 async fn repair_fence(context: &Context, key: &Key, options: RepairOptions) -> Result<(), Error> {
     let fence_key = key.fence();
     let item = context.store.read_item(&fence_key, Consistency::Strong, Urgency::Normal).await?;
-    let stored_fencing_token = item.as_ref().and_then(Store::sound_token);
+    let stored_fencing_token = item.as_ref().and_then(Store::sound_fencing_token);
 
     let Some(above) = options.above else {
         let is_damaged = item.is_some() && stored_fencing_token.is_none();

@@ -24,7 +24,7 @@ pub(super) async fn run<T>(
     let guarded_work = async {
         lock.ensure(Duration::ZERO)?;
         let running_work = pin!(work(&lock));
-        let value = state.step_while(|| state.is_valid(), running_work).await?;
+        let value = state.poll_while(|| state.is_valid(), running_work).await?;
         output = Some(value);
         Ok(())
     };

@@ -61,7 +61,7 @@ impl SessionMonitor {
                 }
 
                 // This future is created before the deadline is read, so that it misses no change of the deadline.
-                let deadline_moved_earlier = state.lowered();
+                let deadline_moved_earlier = state.deadline_moved_earlier();
 
                 // The due time is calculated from the clock after each wake-up, so a callback may be late, but is never
                 // skipped. A shortened lease can be within `safe_time` of its deadline although no heartbeat is missing.

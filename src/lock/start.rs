@@ -81,7 +81,7 @@ pub(super) async fn prepare(
     let table_state = Arc::new(TableState::new(options.allow_mrec));
     let on_response = Arc::new({
         let telemetry = telemetry.clone();
-        let store_responded = Arc::clone(&table_state.answered);
+        let store_responded = Arc::clone(&table_state.store_responded);
         move |op, units| {
             store_responded.notify_one();
             telemetry.request(op, units);
@@ -96,7 +96,7 @@ pub(super) async fn prepare(
         let checked = check_table(&store, &credentials, &table_state, &telemetry).await?;
         table_state.note(&checked)
     } else {
-        TableCheck::Unanswered
+        TableCheck::NoResponse
     };
     if options.create_table.is_some() {
         // Other starts skip this request to be fast. A start that may create the table waits for DynamoDB anyway, so it

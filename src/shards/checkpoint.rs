@@ -146,7 +146,7 @@ impl Checkpoint {
     pub fn fence(&self) -> Fence {
         let group = &self.shard.0.membership.group;
         let token = self.shard.fencing_token();
-        let check = group.locks.context().store.token_check(&group.checkpoint_key(self.shard.name()), token);
+        let check = group.locks.context().store.fencing_token_check(&group.checkpoint_key(self.shard.name()), token);
         Fence::new(token, Some(check))
     }
 }

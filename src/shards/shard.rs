@@ -117,7 +117,7 @@ impl Shard {
         // I5: create the guard before the cancellation token. If the lease ends concurrently, then either the keeper
         // thread sees the guard and delays the release, or the work starts out cancelled.
         let work_guard = WorkGuard::new(&membership.lease);
-        let cancel = membership.lease.user_token().child_token();
+        let cancel = membership.lease.cancellation_token().child_token();
 
         let progress_at = AtomicU64::new(membership.lease.clock().now().nanos());
         let run = Arc::new(ShardRun {

@@ -162,7 +162,7 @@ async fn run_work(work: WorkFn, shard: Shard) {
             return Ok(());
         }
         let lease = &shard.0.membership.lease;
-        lease.step_unguarded(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone())), drop).await
+        lease.poll_unguarded(|| !shard.hard_limit_in().is_zero(), pin!(work(shard.clone())), drop).await
     };
 
     // No timeout is passed, because the member enforces the drain timeout by aborting this task.

@@ -168,7 +168,7 @@ impl Store {
 
     /// The fencing token of an item, if it is readable and below the maximum, so that a larger fencing token can
     /// follow.
-    pub(crate) fn sound_token(item: &Item) -> Option<u64> {
+    pub(crate) fn sound_fencing_token(item: &Item) -> Option<u64> {
         match fencing_token(item) {
             Ok(Some(stored)) if stored < MAX_FENCING_TOKEN => Some(stored),
             Ok(_) | Err(_) => None,
@@ -176,7 +176,7 @@ impl Store {
     }
 
     /// Whether an item has a fencing token that is unreadable, or that has reached the maximum.
-    pub(crate) fn has_absurd_token(item: &Item) -> bool {
+    pub(crate) fn has_absurd_fencing_token(item: &Item) -> bool {
         match fencing_token(item) {
             Ok(Some(stored)) => stored >= MAX_FENCING_TOKEN,
             Ok(None) => false,

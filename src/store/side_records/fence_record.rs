@@ -73,7 +73,7 @@ impl Expression {
 
 impl Store {
     /// Reads the fencing token in the fence record of `key`. `None` if no fencing token was sealed.
-    pub(crate) async fn sealed_token(&self, key: &Key) -> Result<Option<u64>, Error> {
+    pub(crate) async fn sealed_fencing_token(&self, key: &Key) -> Result<Option<u64>, Error> {
         let fence_key = key.fence();
         let build_request = |client: &_| {
             self.get_request(client, &fence_key)
@@ -103,11 +103,11 @@ impl Store {
 
     /// A check for a user's transaction, which holds while the fence record of `key` has this fencing token.
     pub(crate) fn fence_check(&self, key: &Key, fencing_token: u64) -> ConditionCheckBuilder {
-        self.token_check(&key.fence(), fencing_token)
+        self.fencing_token_check(&key.fence(), fencing_token)
     }
 
     /// A check for a user's transaction, which holds while the record under `key` itself has this fencing token.
-    pub(crate) fn token_check(&self, key: &Key, fencing_token: u64) -> ConditionCheckBuilder {
+    pub(crate) fn fencing_token_check(&self, key: &Key, fencing_token: u64) -> ConditionCheckBuilder {
         let expression = Expression::has_fencing_token(fencing_token);
         ConditionCheck::builder()
             .table_name(&self.schema.table)
