@@ -19,7 +19,7 @@ use crate::protocol::types::{Moment, Version};
 
 /// The hold time divided by this gives both a waiter's pause between reads, and how long a releasing client yields.
 const HOLD_DIVISOR: u32 = 10;
-/// The pause between reads after the lock has changed hands. A poll period above a second lengthens it in proportion.
+/// The pause between reads after the lock has changed hands. A poll interval above a second lengthens it in proportion.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 /// Each lost race adds this to the pause between reads, so that fewer waiters see a release at once and waste a claim.
 /// The backoff is additive, because doubling would give the last winner too large an advantage.
@@ -105,16 +105,22 @@ impl Contention {
     ///
     /// For example, a lock that changed hands 2 s ago is read again after 100 to 200 ms, and one that has just changed
     /// hands after 10 to 20 ms.
-    pub(crate) fn observed(&mut self, known: &Observation, now: Moment, poll: Duration, jitter: f64) -> Moment {
+    pub(crate) fn observed(
+        &mut self,
+        known: &Observation,
+        now: Moment,
+        poll_interval: Duration,
+        jitter: f64,
+    ) -> Moment {
         let unseen = now.since(self.last_seen);
         self.last_seen = now;
-        if unseen > FORGET_AFTER.max(poll.saturating_mul(2)) {
+        if unseen > FORGET_AFTER.max(poll_interval.saturating_mul(2)) {
             self.holder = None;
             self.race_backoff = Duration::ZERO;
         }
 
         // Close the old window first, because `found_free` opens a new one only if there is none.
-        self.close_used_window(known, now, poll);
+        self.close_used_window(known, now, poll_interval);
         let is_held = known.held_until().is_some();
         if is_held {
             self.has_competitor = true;
@@ -130,21 +136,21 @@ impl Contention {
             if is_held {
                 self.open_turns.count_turn(known);
             } else {
-                self.found_free(known, unseen, now, poll);
+                self.found_free(known, unseen, now, poll_interval);
             }
         }
 
         // Jitter the pause to between 50 % and 100 %, so that many waiters do not all read and claim at the same time.
-        now.after(self.pause(now.since(self.changed_hands), poll, 0.5 + 0.5 * jitter))
+        now.after(self.pause(now.since(self.changed_hands), poll_interval, 0.5 + 0.5 * jitter))
     }
 
     /// Closes the release window if the record has a new version, which means that some client has acquired the lock.
-    fn close_used_window(&mut self, known: &Observation, now: Moment, poll: Duration) {
+    fn close_used_window(&mut self, known: &Observation, now: Moment, poll_interval: Duration) {
         let Some(taken) = self.window.take_if(|window| window.version.as_ref() != known.version()) else { return };
         if taken.is_open_turn {
             // An acquisition at the very end of the open turn does not count as use by a distant client. It may come
             // from another nearby client that has finished waiting.
-            let is_used = now.after(shortest_pause(poll)) < taken.until;
+            let is_used = now.after(shortest_pause(poll_interval)) < taken.until;
             self.open_turns.held_back(is_used, taken.until.since(taken.from), now);
         }
 
@@ -156,20 +162,20 @@ impl Contention {
 
     /// Decides whether this client delays its claim, after another client has released the lock. `unseen` is the time
     /// since this client's previous read.
-    fn found_free(&mut self, known: &Observation, unseen: Duration, now: Moment, poll: Duration) {
+    fn found_free(&mut self, known: &Observation, unseen: Duration, now: Moment, poll_interval: Duration) {
         let holds_back = self.open_turns.released(known, now);
         if self.window.is_some() {
             return;
         }
 
         // If this client was not polling, the release may be old, and distant clients have already had their chance.
-        let is_fresh = unseen <= poll;
+        let is_fresh = unseen <= poll_interval;
         if holds_back && is_fresh {
-            self.window = Some(self.open_turn(known, now, poll));
+            self.window = Some(self.open_turn(known, now, poll_interval));
         } else if self.is_distant && !self.open_turns.is_open() {
             // This client's claim would arrive too late again. Read once more, and claim only if the lock is still
             // free.
-            let until = now.after(self.first_pause(poll).saturating_add(self.round_trip / 2));
+            let until = now.after(self.first_pause(poll_interval).saturating_add(self.round_trip / 2));
             self.window = Some(ReleaseWindow::usual(known, now, until, true));
         }
     }
@@ -187,16 +193,16 @@ impl Contention {
     }
 
     /// The pause between early reads of a lock that has been held for `held_for`, scaled by the jitter `factor`.
-    fn pause(&self, held_for: Duration, poll: Duration, factor: f64) -> Duration {
+    fn pause(&self, held_for: Duration, poll_interval: Duration, factor: f64) -> Duration {
         // The first value is capped after the jitter, because evenly spaced reads notice the end of a long hold
         // soonest. The second is capped before the jitter, because competing waiters must always be spread out.
-        let for_hold = (held_for / HOLD_DIVISOR).mul_f64(factor).min(longest_pause(poll));
-        let for_backoff = self.first_pause(poll).min(poll * 4 / 5).mul_f64(factor);
+        let for_hold = (held_for / HOLD_DIVISOR).mul_f64(factor).min(longest_pause(poll_interval));
+        let for_backoff = self.first_pause(poll_interval).min(poll_interval * 4 / 5).mul_f64(factor);
         for_hold.max(for_backoff)
     }
 
-    fn first_pause(&self, poll: Duration) -> Duration {
-        shortest_pause(poll).max(self.race_backoff).min(poll)
+    fn first_pause(&self, poll_interval: Duration) -> Duration {
+        shortest_pause(poll_interval).max(self.race_backoff).min(poll_interval)
     }
 
     /// Records a lost race. The claim for `token` was sent at `claimed`, and `known` has the record that was stored
@@ -217,7 +223,14 @@ impl Contention {
     }
 
     /// Records that the claim that was sent at `claimed` has succeeded. `known` must already include that claim.
-    pub(crate) fn won(&mut self, known: &Observation, claimed: Moment, now: Moment, poll: Duration, jitter: f64) {
+    pub(crate) fn won(
+        &mut self,
+        known: &Observation,
+        claimed: Moment,
+        now: Moment,
+        poll_interval: Duration,
+        jitter: f64,
+    ) {
         let window = self.window.take();
         let has_waited_out = |window: &ReleaseWindow| claimed >= window.until;
         if let Some(unused) = &window
@@ -243,7 +256,7 @@ impl Contention {
             self.is_distant = false;
             self.open_turns.forget_wins();
         }
-        let was_open_turn = self.open_turns.won(known, self.open_turn_length(poll), now);
+        let was_open_turn = self.open_turns.won(known, self.open_turn_length(poll_interval), now);
 
         // A win at an open turn suggests that earlier races were lost to latency. Backoff does not help against that,
         // so it shrinks faster.
@@ -259,10 +272,11 @@ impl Contention {
 
     /// Whether this client should let other clients go first after its current hold. `has_waiters` says whether more of
     /// its own callers are queued.
-    pub(crate) fn yields(&self, has_waiters: bool, now: Moment, poll: Duration) -> bool {
+    pub(crate) fn yields(&self, has_waiters: bool, now: Moment, poll_interval: Duration) -> bool {
         let held_for = now.since(self.streak.since);
         if self.has_competitor {
-            let time_slice = self.first_pause(poll).saturating_add(self.round_trip).saturating_mul(TIME_SLICE_FACTOR);
+            let time_slice =
+                self.first_pause(poll_interval).saturating_add(self.round_trip).saturating_mul(TIME_SLICE_FACTOR);
             return !has_waiters || held_for >= time_slice;
         }
 
@@ -277,8 +291,8 @@ impl Contention {
 
     /// Records that this client has released the lock. `yields` says whether other clients go first now, as decided by
     /// [`yields`](Self::yields). `known` is this client's view of the record after the release.
-    pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll: Duration) {
-        let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll));
+    pub(crate) fn released(&mut self, known: &Observation, yields: bool, now: Moment, poll_interval: Duration) {
+        let noticed_by = now.after(self.time_to_notice(now.since(self.streak.since), poll_interval));
         if yields {
             // If a competitor is still waiting, it will take the lock, which sets the flag again.
             self.has_competitor = false;
@@ -286,7 +300,7 @@ impl Contention {
 
         let holds_back = self.open_turns.released(known, now);
         let mut window = if holds_back {
-            self.open_turn(known, now, poll)
+            self.open_turn(known, now, poll_interval)
         } else {
             ReleaseWindow::usual(known, now, noticed_by, yields)
         };
@@ -302,14 +316,14 @@ impl Contention {
     ///
     /// For example, after a hold of 2 s a competitor reads at least every 200 ms. With a round trip of 10 ms it gets
     /// 260 ms.
-    fn time_to_notice(&self, held_for: Duration, poll: Duration) -> Duration {
+    fn time_to_notice(&self, held_for: Duration, poll_interval: Duration) -> Duration {
         // Add a margin, because competitors may have a longer backoff than this client, and their requests take time.
-        let margin = (self.first_pause(poll) + self.round_trip.min(poll)) * 2;
+        let margin = (self.first_pause(poll_interval) + self.round_trip.min(poll_interval)) * 2;
         if self.has_competitor {
-            self.pause(held_for, poll, 1.0) + margin
+            self.pause(held_for, poll_interval, 1.0) + margin
         } else {
             // Perhaps nobody is waiting, so waste only a tenth of the hold time, without adding the margin on top.
-            (held_for / HOLD_DIVISOR).clamp(margin, longest_pause(poll) + margin)
+            (held_for / HOLD_DIVISOR).clamp(margin, longest_pause(poll_interval) + margin)
         }
     }
 
@@ -318,13 +332,13 @@ impl Contention {
         self.window = Some(ReleaseWindow::usual(known, now, Moment::NEVER, false));
     }
 
-    fn open_turn(&self, known: &Observation, from: Moment, poll: Duration) -> ReleaseWindow {
-        let until = from.after(self.open_turn_length(poll));
+    fn open_turn(&self, known: &Observation, from: Moment, poll_interval: Duration) -> ReleaseWindow {
+        let until = from.after(self.open_turn_length(poll_interval));
         ReleaseWindow { version: known.version().cloned(), from, until, yields: true, is_open_turn: true }
     }
 
-    fn open_turn_length(&self, poll: Duration) -> Duration {
-        OpenTurns::length(self.round_trip, shortest_pause(poll)).min(poll.saturating_mul(2))
+    fn open_turn_length(&self, poll_interval: Duration) -> Duration {
+        OpenTurns::length(self.round_trip, shortest_pause(poll_interval)).min(poll_interval.saturating_mul(2))
     }
 
     /// Until when a caller with the deadline `end` lets other clients go first. The caller keeps enough time for its
@@ -349,13 +363,13 @@ pub(crate) fn read_pause_factor(choices: u8) -> u32 {
 }
 
 /// The cap on a waiter's pause between reads. Eventually consistent reads at this rate cost less than one strongly
-/// consistent read per poll period, and notice a release sooner.
-fn longest_pause(poll: Duration) -> Duration {
-    poll * 2 / 3
+/// consistent read per poll interval, and notice a release sooner.
+fn longest_pause(poll_interval: Duration) -> Duration {
+    poll_interval * 2 / 3
 }
 
-fn shortest_pause(poll: Duration) -> Duration {
-    FIRST_PAUSE.max(poll / 50)
+fn shortest_pause(poll_interval: Duration) -> Duration {
+    FIRST_PAUSE.max(poll_interval / 50)
 }
 
 /// Limits the early reads of one client to 500 a second, however many keys it waits for.

@@ -11,7 +11,7 @@ pub(crate) enum Fitness {
     Fit,
     /// This process can't do the work, but one with another IAM role or a newer version may.
     Unfit,
-    /// DynamoDB has not answered, so the result of the previous check still applies.
+    /// DynamoDB has not responded, so the result of the previous check still applies.
     Unknown,
 }
 

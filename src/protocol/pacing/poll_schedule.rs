@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::renewal_schedule::RenewalSchedule;
 use crate::protocol::types::{Moment, ObservedRecord, Plan, SentAt};
 
-/// The maximum pause between a follower's reads, however rarely the holder renews, unless the poll period is longer. It
+/// The maximum pause between a follower's reads, however rarely the holder renews, unless the poll interval is longer. It
 /// bounds how long followers need to see an announced release.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(5);
 /// The size of the read budget: how many reads a search for a renewal may send ahead of the regular poll rate.
@@ -31,14 +31,14 @@ const URGENT_READS: u32 = 32;
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// All followers of a holder with this heartbeat read the record at least once within this time.
-pub(crate) fn all_poll_within(poll: Duration, heartbeat: Duration) -> Duration {
-    poll.max(heartbeat.min(MOST_PAUSE))
+pub(crate) fn all_poll_within(poll_interval: Duration, heartbeat: Duration) -> Duration {
+    poll_interval.max(heartbeat.min(MOST_PAUSE))
 }
 
 /// When a follower reads next.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct PollSchedule {
-    poll: Duration,
+    poll_interval: Duration,
     /// `None` if the follower polls at a fixed period, instead of following the holder's heartbeats.
     read_budget: Option<ReadBudget>,
     schedule: Option<RenewalSchedule>,
@@ -48,11 +48,11 @@ pub(crate) struct PollSchedule {
     urgent: bool,
 }
 
-/// A token bucket that limits the reads to one per poll period on average.
+/// A token bucket that limits the reads to one per poll interval on average.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ReadBudget {
     last: Option<Moment>,
-    /// The balance of the bucket. It grows with elapsed time, and each read costs one poll period.
+    /// The balance of the bucket. It grows with elapsed time, and each read costs one poll interval.
     unused: Duration,
 }
 
@@ -66,10 +66,10 @@ struct AnnouncedRelease {
 }
 
 impl PollSchedule {
-    pub(crate) fn new(poll: Duration, phase_locked: bool) -> Self {
+    pub(crate) fn new(poll_interval: Duration, phase_locked: bool) -> Self {
         Self {
-            poll,
-            read_budget: if phase_locked { Some(ReadBudget::new(poll)) } else { None },
+            poll_interval,
+            read_budget: if phase_locked { Some(ReadBudget::new(poll_interval)) } else { None },
             schedule: None,
             release: None,
             urgent: false,
@@ -77,7 +77,7 @@ impl PollSchedule {
     }
 
     pub(crate) fn poll(&self) -> Duration {
-        self.poll
+        self.poll_interval
     }
 
     pub(crate) fn next_is_early(&mut self) {
@@ -88,7 +88,7 @@ impl PollSchedule {
         self.urgent
     }
 
-    /// Records an answered read, and returns when to read next.
+    /// Records a read that got a response, and returns when to read next.
     ///
     /// If a client of this crate holds the lease, `held` has the record, and when its version was first seen. `is_new`
     /// says whether this read is the first to show that version.
@@ -100,15 +100,16 @@ impl PollSchedule {
         is_new: bool,
     ) -> Moment {
         let SentAt(sent) = sent;
-        let cost = if self.urgent { Duration::ZERO } else { self.poll };
-        let previous_sent = self.read_budget.as_mut().and_then(|budget| budget.polled(sent, cost, self.poll));
+        let cost = if self.urgent { Duration::ZERO } else { self.poll_interval };
+        let previous_sent = self.read_budget.as_mut().and_then(|budget| budget.polled(sent, cost, self.poll_interval));
         let tracked = if self.read_budget.is_some() { held } else { None };
 
         // Start learning anew if the holder or its heartbeat period has changed.
         let schedule_key = tracked.and_then(|(record, _)| schedule_key(record));
         let is_new_schedule = self.schedule.as_ref().map(RenewalSchedule::key) != schedule_key;
         if is_new_schedule {
-            self.schedule = schedule_key.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll));
+            self.schedule =
+                schedule_key.map(|(token, heartbeat)| RenewalSchedule::new(token, heartbeat, self.poll_interval));
         }
 
         // A new version was written after the previous read, and a known schedule narrows that down. The first read
@@ -134,24 +135,24 @@ impl PollSchedule {
             None => None,
         };
 
-        // Once the read budget is used up, the search for the renewal continues at the regular poll period.
-        let regular = now.after(self.poll);
-        let is_budget_spent = self.read_budget.as_ref().is_some_and(|budget| budget.unused < self.poll);
+        // Once the read budget is used up, the search for the renewal continues at the regular poll interval.
+        let regular = now.after(self.poll_interval);
+        let is_budget_spent = self.read_budget.as_ref().is_some_and(|budget| budget.unused < self.poll_interval);
         let next = match scheduled {
             Some(at) if is_budget_spent => at.max(regular),
             Some(at) => at,
             None => regular,
         };
-        let next = next.min(now.after(MOST_PAUSE.max(self.poll)));
+        let next = next.min(now.after(MOST_PAUSE.max(self.poll_interval)));
 
         // If the holder has asked for faster polling, those reads see each renewal soon enough, and replace the search.
         let next = match tracked.and_then(|held| requested_period(held, now)) {
-            Some(pause) if pause < self.poll => now.after(pause),
+            Some(pause) if pause < self.poll_interval => now.after(pause),
             Some(pause) => next.min(now.after(pause)),
             None => next,
         };
 
-        let urgent = self.release.map_or(Moment::NEVER, |release| release.poll_at(now, self.poll));
+        let urgent = self.release.map_or(Moment::NEVER, |release| release.poll_at(now, self.poll_interval));
         self.urgent = urgent < next.min(regular);
         next.min(urgent)
     }
@@ -167,13 +168,13 @@ impl PollSchedule {
     }
 }
 
-/// The poll period that the holder has asked for in its record, unless its heartbeat is overdue.
+/// The poll interval that the holder has asked for in its record, unless its heartbeat is overdue.
 fn requested_period((found, since): (&ObservedRecord, Moment), now: Moment) -> Option<Duration> {
     let overdue_at = since.after(found.plan.heartbeat?).after(OVERDUE_AFTER);
     if now >= overdue_at {
         return None;
     }
-    found.plan.poll_interval.map(|poll| poll.max(Plan::MIN_POLL_INTERVAL))
+    found.plan.poll_interval.map(|poll_interval| poll_interval.max(Plan::MIN_POLL_INTERVAL))
 }
 
 /// The fencing token and heartbeat period of the record's holder, if it renews on a schedule.
@@ -187,15 +188,15 @@ fn schedule_key(record: &ObservedRecord) -> Option<(Option<u64>, Duration)> {
 }
 
 impl ReadBudget {
-    fn new(poll: Duration) -> Self {
-        Self { last: None, unused: poll.saturating_mul(BURST) }
+    fn new(poll_interval: Duration) -> Self {
+        Self { last: None, unused: poll_interval.saturating_mul(BURST) }
     }
 
     /// Refills the budget for the elapsed time, and charges `used` for a read. Returns when the previous read was sent.
-    fn polled(&mut self, sent: Moment, used: Duration, poll: Duration) -> Option<Moment> {
+    fn polled(&mut self, sent: Moment, used: Duration, poll_interval: Duration) -> Option<Moment> {
         let last = self.last.replace(sent);
         let since_last = last.map_or(Duration::ZERO, |last| sent.since(last));
-        self.unused = (self.unused + since_last).min(poll.saturating_mul(BURST)).saturating_sub(used);
+        self.unused = (self.unused + since_last).min(poll_interval.saturating_mul(BURST)).saturating_sub(used);
         last
     }
 }
@@ -215,9 +216,9 @@ impl AnnouncedRelease {
     }
 
     /// When to read next while the holder is about to step down, or drains.
-    fn poll_at(self, now: Moment, poll: Duration) -> Moment {
+    fn poll_at(self, now: Moment, poll_interval: Duration) -> Moment {
         let drained = now.since(self.by) / DRAIN_DIVISOR;
-        let pause = drained.max(self.uncertainty / URGENT_READS).clamp(URGENT_PAUSE.min(poll), poll);
+        let pause = drained.max(self.uncertainty / URGENT_READS).clamp(URGENT_PAUSE.min(poll_interval), poll_interval);
         self.by.before(self.uncertainty).before(URGENT_LEAD).max(now.after(pause))
     }
 }

@@ -4,7 +4,7 @@
 //! in the store.
 //!
 //! The order is normally FIFO. Under overload, however, the oldest caller is always about to time out, and would be
-//! gone before its request is answered. The queue then switches to LIFO. A caller may drop its future at any time, so
+//! gone before its request gets a response. The queue then switches to LIFO. A caller may drop its future at any time, so
 //! the queue estimates timeouts from the callers that have given up. A caller that has waited longer than those keeps
 //! its place.
 //!
@@ -44,7 +44,7 @@ impl Tickets {
 /// The outcome of the head's latest request. A queued caller that times out uses it to report the right error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum RequestOutcome<F> {
-    Answered(Moment),
+    Responded(Moment),
     Failed(F),
 }
 

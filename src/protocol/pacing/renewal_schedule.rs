@@ -4,13 +4,13 @@
 //! renewal is expected one heartbeat later, and further reads within that interval narrow it down.
 //!
 //! If the rates of the two clocks differ by more than 0.1 %, the follower reads more often than the cost model says, up
-//! to once per poll period.
+//! to once per poll interval.
 
 use std::time::Duration;
 
 use crate::protocol::types::Moment;
 
-/// The first pause after a read that did not find the expected renewal. It grows fourfold up to the poll period,
+/// The first pause after a read that did not find the expected renewal. It grows fourfold up to the poll interval,
 /// because all followers of a crashed holder retry at the same time.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 /// The search for a renewal's time ends when that time is known to within this margin plus a round trip. Until then,
@@ -30,7 +30,7 @@ const DRIFT_AFTER: u32 = 10;
 pub(super) struct RenewalSchedule {
     token: Option<u64>,
     heartbeat: Duration,
-    poll: Duration,
+    poll_interval: Duration,
     next: Option<ExpectedRenewal>,
     /// How many reads have looked for the next renewal without finding it.
     early_reads: u32,
@@ -50,8 +50,8 @@ struct ExpectedRenewal {
 }
 
 impl RenewalSchedule {
-    pub(super) fn new(token: Option<u64>, heartbeat: Duration, poll: Duration) -> Self {
-        Self { token, heartbeat, poll, next: None, early_reads: 0, first_read_hits: 0 }
+    pub(super) fn new(token: Option<u64>, heartbeat: Duration, poll_interval: Duration) -> Self {
+        Self { token, heartbeat, poll_interval, next: None, early_reads: 0, first_read_hits: 0 }
     }
 
     /// The fencing token and heartbeat period for which this schedule was learnt. If either changes, the schedule is
@@ -79,7 +79,7 @@ impl RenewalSchedule {
             }
             (Some(next), None) if sent < next.by => {
                 self.early_reads += 1;
-                Some(now.after(next.step.max(FIRST_RETRY).min(self.poll)))
+                Some(now.after(next.step.max(FIRST_RETRY).min(self.poll_interval)))
             }
             (Some(_) | None, None) => self.read_again(now),
         }
@@ -91,7 +91,7 @@ impl RenewalSchedule {
         self.next?;
         let pause = FIRST_RETRY.saturating_mul(1 << (2 * self.early_reads.min(10)));
         self.early_reads += 1;
-        Some(now.after(pause.min(self.poll)))
+        Some(now.after(pause.min(self.poll_interval)))
     }
 
     /// Predicts the next renewal from one that happened between `after` and `sent`. Returns `None` if that interval is

@@ -12,16 +12,16 @@ use crate::protocol::types::Moment;
 /// How long the network is treated as lossy after an attempt seems to have been lost.
 const LOSS_MEMORY: Duration = Duration::from_secs(60);
 
-/// The latencies of the last four responses, each measured from the send of the attempt that was answered.
+/// The latencies of the last four responses, each measured from the send of the attempt that got it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RecentLatencies {
     latest: [Duration; 4],
-    /// Until when the network is treated as lossy, because a resend was answered before its first attempt.
+    /// Until when the network is treated as lossy, because a resend got its response before its first attempt.
     lossy_until: Moment,
 }
 
 impl RecentLatencies {
-    pub(crate) fn answered(&mut self, took: Duration, is_first_attempt: bool, now: Moment) {
+    pub(crate) fn on_response(&mut self, took: Duration, is_first_attempt: bool, now: Moment) {
         self.latest.rotate_right(1);
         self.latest[0] = took;
         if !is_first_attempt {

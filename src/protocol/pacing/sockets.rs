@@ -83,9 +83,9 @@ pub(crate) struct Sockets {
     resends: BTreeMap<Socket, Moment>,
     delays: RecentLatencies,
     max_latency: WindowedMax,
-    /// The latest send time of any attempt that has been answered.
-    latest_answered_send: Moment,
-    /// When a resend may next displace an older resend that might still be answered.
+    /// The latest send time of any attempt that has got a response.
+    latest_responded_send: Moment,
+    /// When a resend may next displace an older resend that might still get a response.
     next_probe: Moment,
     changed: Vec<Socket>,
 }
@@ -102,7 +102,7 @@ impl Sockets {
             resends: BTreeMap::new(),
             delays: RecentLatencies::default(),
             max_latency: WindowedMax::default(),
-            latest_answered_send: Moment::default(),
+            latest_responded_send: Moment::default(),
             next_probe: Moment::default(),
             changed: Vec::new(),
         }
@@ -170,13 +170,13 @@ impl Sockets {
         Some(socket)
     }
 
-    /// Records the latency of an attempt that the store has answered.
+    /// Records the latency of an attempt that got a response.
     pub(crate) fn on_response(&mut self, socket: Socket, now: Moment) {
         let first = self.first_attempts.get(&socket).map(|first| first.sent);
         let Some(sent) = first.or_else(|| self.resends.get(&socket).copied()) else { return };
-        self.delays.answered(now.since(sent), first.is_some(), now);
+        self.delays.on_response(now.since(sent), first.is_some(), now);
         self.max_latency.add(now.since(sent));
-        self.latest_answered_send = self.latest_answered_send.max(sent);
+        self.latest_responded_send = self.latest_responded_send.max(sent);
     }
 
     /// Frees the socket of an attempt that has ended or was cancelled, and passes it on to a waiting request.
@@ -260,10 +260,10 @@ impl Sockets {
         all.min_by_key(|(socket, sent)| (socket.rank == Rank::Leader, *sent))
     }
 
-    /// Whether the attempt that was sent at `sent` is probably lost: a later attempt has been answered, and this one
+    /// Whether the attempt that was sent at `sent` is probably lost: a later attempt has got a response, and this one
     /// has taken longer than any recent response.
     fn is_lost(&self, sent: Moment, now: Moment) -> bool {
-        sent < self.latest_answered_send && now.since(sent) > self.max_latency.limit().max(self.period)
+        sent < self.latest_responded_send && now.since(sent) > self.max_latency.limit().max(self.period)
     }
 
     /// Opens sockets for the requests that wait, while there is room or room can be made.

@@ -169,9 +169,9 @@ impl Waiter {
 
         // Report the holder's successful claim in place of a read, so that the queued callers know that the store
         // works.
-        let is_reported = matches!(queue.last_outcome(), Some(RequestOutcome::Answered(at)) if *at >= held_since);
+        let is_reported = matches!(queue.last_outcome(), Some(RequestOutcome::Responded(at)) if *at >= held_since);
         if !is_reported {
-            queue.report(RequestOutcome::Answered(held_since), &mut client.all_keys.tickets);
+            queue.report(RequestOutcome::Responded(held_since), &mut client.all_keys.tickets);
         }
         QueuePosition::BehindOwnHolder(reads_from)
     }
@@ -196,20 +196,20 @@ impl Waiter {
 
     /// Records a response that shows the lock free or held by another client, and returns when to read it next.
     /// `choices` is the number of locks of which the caller wants any one.
-    pub(crate) fn observed<E>(&mut self, poll: Duration, choices: u8, client: &mut Client<'_, E>) -> Moment {
+    pub(crate) fn observed<E>(&mut self, poll_interval: Duration, choices: u8, client: &mut Client<'_, E>) -> Moment {
         let KnownKey { observation, contention, .. } = client.key;
         let is_held = observation.held_until().is_some_and(|until| until > client.now);
         if is_held {
             self.has_read_for_other = false;
         }
 
-        let wanted = contention.observed(observation, client.now, poll, client.random.contention());
+        let wanted = contention.observed(observation, client.now, poll_interval, client.random.contention());
         client.now.after(wanted.since(client.now) * read_pause_factor(choices))
     }
 
-    /// Tells the waiters behind this one that the store has answered.
+    /// Tells the waiters behind this one that the store has responded.
     pub(crate) fn report_response<E>(&self, client: &mut Client<'_, E>) {
-        client.key.queue.report(RequestOutcome::Answered(client.now), &mut client.all_keys.tickets);
+        client.key.queue.report(RequestOutcome::Responded(client.now), &mut client.all_keys.tickets);
     }
 
     /// Tells the waiters behind this one about a transient failure of the store.
@@ -220,19 +220,19 @@ impl Waiter {
         }
     }
 
-    /// When the store last answered a request of this queue. `None` if it never has, or if a request has failed since.
+    /// When the store last responded to a request of this queue. `None` if it never has, or if a request has failed since.
     pub(crate) fn last_response_at<E>(&self, client: &Client<'_, E>) -> Option<Moment> {
-        if let Some(RequestOutcome::Answered(at)) = client.key.queue.last_outcome() { Some(*at) } else { None }
+        if let Some(RequestOutcome::Responded(at)) = client.key.queue.last_outcome() { Some(*at) } else { None }
     }
 
-    /// The failure that keeps the head of the queue from reading the lock. `None` if the store has answered recently.
+    /// The failure that keeps the head of the queue from reading the lock. `None` if the store has responded recently.
     pub(crate) fn failure_ahead<E: Clone>(&self, timing: HolderTiming, client: &Client<'_, E>) -> Option<Failure<E>> {
         // The head reads at least this often, so an older response means that the store is too slow.
         let max_age = MOST_PAUSE.max(timing.lease).saturating_add(timing.late);
         match client.key.queue.last_outcome() {
-            Some(RequestOutcome::Answered(at)) if client.now.since(*at) <= max_age => None,
+            Some(RequestOutcome::Responded(at)) if client.now.since(*at) <= max_age => None,
             Some(RequestOutcome::Failed(failure)) => Some(failure.clone()),
-            Some(RequestOutcome::Answered(_)) | None => Some(Failure::TooSlow),
+            Some(RequestOutcome::Responded(_)) | None => Some(Failure::TooSlow),
         }
     }
 }
