@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::renewal_schedule::RenewalSchedule;
 use crate::protocol::types::{Moment, ObservedRecord, Plan, SentAt};
 
-/// The maximum pause between a follower's reads, however rarely the holder renews, unless the poll interval is longer. It
-/// bounds how long followers need to see an announced release.
+/// The maximum pause between a follower's reads, however rarely the holder renews, unless the poll interval is longer.
+/// It bounds how long followers need to see an announced release.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(5);
 /// The size of the read budget: how many reads a search for a renewal may send ahead of the regular poll rate.
 const BURST: u32 = 8;

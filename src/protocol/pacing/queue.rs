@@ -4,9 +4,9 @@
 //! in the store.
 //!
 //! The order is normally FIFO. Under overload, however, the oldest caller is always about to time out, and would be
-//! gone before its request gets a response. The queue then switches to LIFO. A caller may drop its future at any time, so
-//! the queue estimates timeouts from the callers that have given up. A caller that has waited longer than those keeps
-//! its place.
+//! gone before its request gets a response. The queue then switches to LIFO. A caller may drop its future at any time,
+//! so the queue estimates timeouts from the callers that have given up. A caller that has waited longer than those
+//! keeps its place.
 //!
 //! The head also changes in two cases in which a free lock would stay unused. A head that is busy claiming another lock
 //! *steps aside*. And a head that has not noticed a release, or is yielding to other clients, makes way for a new

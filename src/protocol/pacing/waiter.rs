@@ -220,7 +220,8 @@ impl Waiter {
         }
     }
 
-    /// When the store last responded to a request of this queue. `None` if it never has, or if a request has failed since.
+    /// When the store last responded to a request of this queue. `None` if it never has, or if a request has failed
+    /// since.
     pub(crate) fn last_response_at<E>(&self, client: &Client<'_, E>) -> Option<Moment> {
         if let Some(RequestOutcome::Responded(at)) = client.key.queue.last_outcome() { Some(*at) } else { None }
     }
