@@ -28,24 +28,26 @@ use crate::protocol::{
 };
 use crate::store::{Instruct, LeaseFormat, LockRecord, PastTerm, RecordFields, StoredItem, Use};
 
-/// Acquires the lock, answers the caller, and holds the lease until its release is over.
+/// Acquires the lock, replies to the caller, and holds the lease until its release is over.
 ///
 /// If the caller goes away, at whatever moment, a claim in flight is taken back.
 pub(super) async fn acquire(
     context: Arc<Context>,
     mut request: Box<AcquireRequest>,
-    answer: oneshot::Sender<AcquireResult>,
+    reply: oneshot::Sender<AcquireResult>,
 ) -> Option<UnconfirmedRelease> {
     let following = context.follow(&request.key);
-    // Boxed, like the late release, so that a held lease keeps only the memory of the hold.
-    let (driver, answer) = match Box::pin(win(context, &mut request, answer)).await {
+
+    // Boxed, like the late release below, so that the task of a held lease needs only the memory of `hold`.
+    let (driver, reply) = match Box::pin(win(context, &mut request, reply)).await {
         Ok(won) => won,
         Err(unconfirmed) => return unconfirmed,
     };
-    match hold(driver, &request, answer).await? {
+
+    match hold(driver, &request, reply).await? {
         Unreleased::Unconfirmed(release) => Some(release),
         Unreleased::Expired(release) => {
-            // The next campaign does not wait for this.
+            // The elector's next campaign waits until the request is dropped, and must not wait for a late release.
             drop((following, request));
             Box::pin(release.when_given_up()).await;
             None
@@ -53,29 +55,38 @@ pub(super) async fn acquire(
     }
 }
 
-/// Waits and claims until the lock is won. Otherwise the caller has gone or has its answer, and at most a claim is left
-/// that could not be taken back.
+/// Waits and claims until the lock is won.
+///
+/// Returns `Err` if the caller has gone or has got another reply. The error has the release of the last claim, if a
+/// shutdown could not confirm that release.
 async fn win(
     context: Arc<Context>,
     request: &mut AcquireRequest,
-    answer: oneshot::Sender<AcquireResult>,
+    reply: oneshot::Sender<AcquireResult>,
 ) -> Result<(Box<LeaseDriver>, oneshot::Sender<AcquireResult>), Option<UnconfirmedRelease>> {
-    let (mut acquisition, mut caller) = (Acquisition::begin(context, request), Caller(Some(answer)));
+    let mut acquisition = Acquisition::begin(context, request);
+    let mut caller = Caller(Some(reply));
     let mut unconfirmed = None;
+
     while let Some(mut driver) = acquisition.until_claim(&mut caller).await {
         match acquisition.claim(&mut driver, &mut caller).await {
-            Claim::Won => return caller.0.map(|answer| (driver, answer)).ok_or(None),
-            Claim::TryAgain => unconfirmed = UnconfirmedRelease::of_claim(&acquisition.request.key, driver),
-            Claim::Over => return Err(UnconfirmedRelease::of_claim(&acquisition.request.key, driver)),
+            ClaimEnd::Won => {
+                let Some(reply) = caller.0 else { return Err(None) };
+                return Ok((driver, reply));
+            }
+            ClaimEnd::TryAgain => unconfirmed = UnconfirmedRelease::of_claim(&acquisition.request.key, driver),
+            ClaimEnd::Over => return Err(UnconfirmedRelease::of_claim(&acquisition.request.key, driver)),
         }
     }
     Err(unconfirmed)
 }
 
 /// How a claim ends.
-enum Claim {
+enum ClaimEnd {
     Won,
+    /// The claim was refused or taken back, and the campaign continues.
     TryAgain,
+    /// The campaign has ended without the lock.
     Over,
 }
 
@@ -93,13 +104,15 @@ impl RequestError for Error {
     }
 }
 
-/// Whoever waits for the answer. `None` once it was given.
+/// The channel to the caller that waits for the lock. `None` once the reply was sent.
 struct Caller(Option<oneshot::Sender<AcquireResult>>);
 
 impl Caller {
-    fn answer(&mut self, result: AcquireResult) {
-        // The caller may have gone meanwhile, and its waker is user code.
-        catch_panic(|| drop(self.0.take().map(|answer| answer.send(result))));
+    fn reply(&mut self, result: AcquireResult) {
+        if let Some(reply) = self.0.take() {
+            // The caller may have gone meanwhile. Its waker is user code, which may panic.
+            catch_panic(|| drop(reply.send(result)));
+        }
     }
 
     /// Waits until the caller has gone, or has withdrawn the request.
@@ -116,7 +129,7 @@ struct Acquisition<'a> {
     context: Arc<Context>,
     request: &'a mut AcquireRequest,
     campaign: Campaign<Error>,
-    /// Ends a wait when the queue has news for this campaign.
+    /// Notified when the queue of this client's callers wakes this campaign. `None` if the campaign is in no queue.
     woken: Option<Arc<Notify>>,
     last_read: Option<Box<LastRead>>,
     /// The term that the claim ends, for the history of the election.
@@ -126,10 +139,11 @@ struct Acquisition<'a> {
 /// What a claim must know of the version that it replaces.
 struct LastRead {
     version: Version,
-    /// The additional attributes, if the caller replaces them.
-    replaced: Vec<String>,
-    /// The data of a lock, if the claim sets it aside or puts it back.
-    moved: Option<Vec<u8>>,
+    /// The names of the record's additional attributes, if the caller replaces them.
+    replaced_attributes: Vec<String>,
+    /// The data of a lock, if the claim must move it: an election's claim saves that data, and a lock's claim restores
+    /// it.
+    data_to_move: Option<Vec<u8>>,
 }
 
 impl Drop for Acquisition<'_> {
@@ -157,14 +171,21 @@ impl<'a> Acquisition<'a> {
         self.context.as_client(&self.request.key, |client| input(&mut self.campaign, client))
     }
 
-    /// The same for an input that concerns the caller's campaigns for other locks. They are woken if it changes the choice.
+    /// Gives the campaign an input that may change the [`Choice`] among the caller's locks. If it does, the caller's
+    /// campaigns for the other locks are woken.
     fn choose<T>(&mut self, input: impl FnOnce(&mut Choice, &mut Campaign<Error>, &mut Client<'_, Error>) -> T) -> T {
         let shared = self.request.lock().choice.as_ref();
         // All acquisitions of a client run on one thread, so nothing changes the choice in between.
         let mut choice = shared.map_or_else(Choice::default, |shared| *shared.state.borrow());
+
         let result = self.context.as_client(&self.request.key, |client| input(&mut choice, &mut self.campaign, client));
+
         if let Some(shared) = shared {
-            shared.state.send_if_modified(|state| std::mem::replace(state, choice) != choice);
+            shared.state.send_if_modified(|state| {
+                let has_changed = *state != choice;
+                *state = choice;
+                has_changed
+            });
         }
         result
     }
@@ -175,20 +196,24 @@ impl<'a> Acquisition<'a> {
 
     /// Waits until the caller's time is over, or the client is shut down.
     fn out_of_time(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (clock, end, closing) = (self.context.clock, self.campaign.deadline(), self.context.closing.clone());
+        let clock = self.context.clock;
+        let deadline = self.campaign.deadline();
+        let closing = self.context.closing.clone();
         async move {
             tokio::select! { biased;
                 () = closing.cancelled() => {}
-                () = sleep_until(clock, end) => {}
+                () = sleep_until(clock, deadline) => {}
             }
         }
     }
 
-    /// Follows the record until it is claimed. `None` if the caller has gone, or has its answer.
+    /// Follows the record until the campaign begins a claim. Returns `None` if the caller has gone, or has got its
+    /// reply.
     async fn until_claim(&mut self, caller: &mut Caller) -> Option<Box<LeaseDriver>> {
         while caller.gone(self.request.given_up()).now_or_never().is_none() {
             let reentry = self.reentry();
             let step = self.step(reentry.is_some());
+
             let result = match step {
                 CampaignStep::Claim { expected, holder } => return Some(self.begin_claim(expected.as_ref(), *holder)),
                 CampaignStep::Reenter => Ok(reentry),
@@ -202,60 +227,77 @@ impl<'a> Acquisition<'a> {
                 step => {
                     // A waiter must not keep the lock that it waits for.
                     drop(reentry);
-                    let (given_up, out_of_time) = (self.request.given_up(), self.out_of_time());
+
+                    let given_up = self.request.given_up();
+                    let out_of_time = self.out_of_time();
                     tokio::select! { biased;
                         () = caller.gone(given_up) => return None,
                         () = self.execute(step) => {}
-                        // This drops a request that hangs.
+                        // This arm drops a request that hangs.
                         () = out_of_time => {}
                     }
                     continue;
                 }
             };
-            caller.answer(result);
+
+            caller.reply(result);
             break;
         }
         None
     }
 
-    /// Another handle of the lock, if this client holds it and the caller would take one.
+    /// Another handle of the lock, if this client holds it and the caller allows re-entry.
     fn reentry(&self) -> Option<Arc<HeldLease>> {
-        let wanted = self.request.lock().reentry == Reentry::Allowed;
-        wanted.then(|| self.context.held.reenter(&self.request.key)).flatten()
+        if self.request.lock().reentry != Reentry::Allowed {
+            return None;
+        }
+        self.context.held.reenter(&self.request.key)
     }
 
     fn step(&mut self, can_reenter: bool) -> CampaignStep<Error> {
         let conditions = self.context.with_cached(&self.request.key, |cached| self.conditions(cached, can_reenter));
-        let (step, has_expired) = self.choose(|choice, campaign, client| {
+
+        let (step, reports_expiry) = self.choose(|choice, campaign, client| {
             let has_expired = client.key.observation.held_until().is_some_and(|until| client.now >= until);
-            (choice.step(campaign, client, conditions), has_expired && !client.is_closing)
+            let step = choice.step(campaign, client, conditions);
+            (step, has_expired && !client.is_closing)
         });
-        if has_expired {
+
+        if reports_expiry {
             self.report(LeaseEvent::Expired);
         }
         step
     }
 
     fn conditions(&self, cached: &CachedRecord, can_reenter: bool) -> Conditions<Error> {
-        let (request, latest) = (&self.request, cached.known.observation.version());
-        let was_read = latest.is_none() || latest == self.last_read.as_ref().map(|read| &read.version);
-        let collision = || {
+        let request = &self.request;
+        let latest = cached.known.observation.version();
+        let has_read_latest = latest.is_none() || latest == self.last_read.as_ref().map(|read| &read.version);
+
+        let collision = if cached.is_side_record {
             let key = &request.key;
             let message = format!("{key} has the shards, schedule or history of another election: choose another name");
-            Error::new(ErrorKind::InvalidInput, message)
+            Some(Error::new(ErrorKind::InvalidInput, message))
+        } else {
+            None
         };
-        let no_token = |_| {
+
+        // A lock can do without a fencing token, but a leader can't.
+        let no_fencing_token = if request.is_election() {
             let (format, is_trusted) = self.claim_format(cached, latest);
             fencing::obstacle(self.context.settings.fencing, format, is_trusted)
+        } else {
+            None
         };
+
         Conditions {
             is_paused: request.election().is_some_and(|election| election.candidacy.is_paused()),
             is_held_back: false,
             can_reenter,
-            lacks_attributes: !was_read && self.needs_content(cached.movers),
+            lacks_attributes: !has_read_latest && self.needs_content(cached.movers),
             table: self.context.table_state.verdict(cached.has_attributes),
-            collision: cached.is_side_record.then(collision),
-            no_fencing_token: request.election().and_then(no_token),
+            collision,
+            no_fencing_token,
             wall: self.context.version_time(),
         }
     }
@@ -273,18 +315,32 @@ impl<'a> Acquisition<'a> {
         self.request.lock().replaces_attributes || movers.contains(self.own_use())
     }
 
+    /// Keeps the parts of `record` that a claim on its version needs.
     fn remember(&mut self, record: &LockRecord) {
-        let to_move = record.data_to_move();
-        self.last_read = self.needs_content(Movers::of(record)).then(|| {
-            let replaced = record.attributes().keys().filter(|_| self.request.lock().replaces_attributes);
-            let moved = to_move.filter(|(mover, _)| *mover == self.own_use()).map(|(_, data)| data.to_vec());
-            Box::new(LastRead { version: record.observed().version, replaced: replaced.cloned().collect(), moved })
-        });
+        if !self.needs_content(Movers::of(record)) {
+            self.last_read = None;
+            return;
+        }
+
+        let replaced_attributes = if self.request.lock().replaces_attributes {
+            record.attributes().keys().cloned().collect()
+        } else {
+            Vec::new()
+        };
+        let data_to_move = match record.data_to_move() {
+            Some((mover, data)) if mover == self.own_use() => Some(data.to_vec()),
+            Some(_) | None => None,
+        };
+        self.last_read =
+            Some(Box::new(LastRead { version: record.observed().version, replaced_attributes, data_to_move }));
     }
 
-    /// The format that a claim on this version writes, and whether its token is guaranteed to be new (R6).
+    /// The format that a claim on the version `expected` writes, and whether its fencing token is certainly new (R6).
     fn claim_format(&self, cached: &CachedRecord, expected: Option<&Version>) -> (LeaseFormat, bool) {
-        let format = expected.and(cached.format).unwrap_or(self.context.settings.lease_format);
+        let format = match expected {
+            Some(_) => cached.format.unwrap_or(self.context.settings.lease_format),
+            None => self.context.settings.lease_format,
+        };
         (format, cached.known.observation.fencing_token_is_trusted(expected))
     }
 
@@ -305,48 +361,68 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Executes a step that does not end the wait.
+    /// Executes a step that neither begins a claim nor replies to the caller.
     async fn execute(&mut self, step: CampaignStep<Error>) {
         let context = Arc::clone(&self.context);
-        let prepared = match step {
-            CampaignStep::Wait(until) => return self.wait(until).await,
-            CampaignStep::Read { consistency, within } => return self.read(consistency, within).await,
+        match step {
+            CampaignStep::Wait(until) => self.wait(until).await,
+            CampaignStep::Read { consistency, within } => self.read(consistency, within).await,
             // Boxed, like the table check: few acquisitions get here, and every waiter would reserve its size.
-            CampaignStep::Probe(until) => return Box::pin(self.probe(until)).await,
-            CampaignStep::Obstructed(failure) => return self.report(LeaseEvent::Obstacle(Some(&self.error(failure)))),
-            CampaignStep::CheckTable { is_try } => Box::pin(self.check_table(is_try)).await,
-            CampaignStep::ReadFence => context
-                .store
-                .sealed_fencing_token(&self.request.key)
-                .await
-                .map(|seen| self.campaign.fence_read_succeeded(seen)),
-            CampaignStep::Claim { .. } | CampaignStep::Reenter | CampaignStep::Held | CampaignStep::Fail(_) => return,
-        };
-        if let Err(error) = prepared {
-            self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Other });
-            self.input(|campaign, client| campaign.preparation_failed(error, client));
+            CampaignStep::Probe(until) => Box::pin(self.probe(until)).await,
+            CampaignStep::Obstructed(failure) => {
+                let error = self.error(failure);
+                self.report(LeaseEvent::Obstacle(Some(&error)));
+            }
+            CampaignStep::CheckTable { is_try } => {
+                let checked = Box::pin(self.check_table(is_try)).await;
+                if let Err(error) = checked {
+                    self.on_preparation_failed(error);
+                }
+            }
+            CampaignStep::ReadFence => {
+                let sealed = context.store.sealed_fencing_token(&self.request.key).await;
+                match sealed {
+                    Ok(seen) => self.campaign.fence_read_succeeded(seen),
+                    Err(error) => self.on_preparation_failed(error),
+                }
+            }
+            CampaignStep::Claim { .. } | CampaignStep::Reenter | CampaignStep::Held | CampaignStep::Fail(_) => {}
         }
+    }
+
+    fn on_preparation_failed(&mut self, error: Error) {
+        self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Other });
+        self.input(|campaign, client| campaign.preparation_failed(error, client));
     }
 
     async fn check_table(&self, is_try: bool) -> Result<(), Error> {
         if self.context.table_state.is_pending() {
             check_before_claim(&self.context, is_try).await?;
         }
-        if self.context.with_cached(&self.request.key, |cached| cached.has_attributes) {
+
+        // One of the record's additional attributes may be the one by which DynamoDB expires items.
+        let has_attributes = self.context.with_cached(&self.request.key, |cached| cached.has_attributes);
+        if has_attributes {
             learn_expiry(&self.context).await;
         }
         Ok(())
     }
 
+    /// Waits until `until`, or until something happens that may change the campaign's next step.
     async fn wait(&mut self, until: Option<Moment>) {
         let mut jumped = self.context.jumped.subscribe();
-        let news = self.campaign.awaits_release_change().then(|| Box::pin(self.context.news(&self.request.key)));
+        let release_changed = if self.campaign.awaits_release_change() {
+            Some(Box::pin(self.context.release_changed(&self.request.key)))
+        } else {
+            None
+        };
         let mut choice = self.request.lock().choice.as_ref().map(|choice| choice.state.subscribe());
-        let chosen = choice.as_mut().map(|choice| Box::pin(choice.changed()));
+        let choice_changed = choice.as_mut().map(|choice| Box::pin(choice.changed()));
+
         tokio::select! { biased;
             _ = jumped.changed() => {}
-            Some(_) = OptionFuture::from(chosen) => {}
-            Some(()) = OptionFuture::from(news) => {}
+            Some(_) = OptionFuture::from(choice_changed) => {}
+            Some(()) = OptionFuture::from(release_changed) => {}
             Some(()) = OptionFuture::from(self.woken.as_deref().map(Notify::notified)) => {}
             () = self.request.candidacy_changed() => {}
             () = sleep_until(self.context.clock, until) => {}
@@ -359,23 +435,23 @@ impl<'a> Acquisition<'a> {
         let found = match self.read_record(consistency, within).await {
             Ok(found) => found,
             Err(error) => {
-                // A corrected policy may allow reads and still deny writes, so only a probe ends a candidate's denial.
-                if error.kind() == ErrorKind::AccessDenied && self.input(Campaign::probe_again) {
-                    self.report(LeaseEvent::MayClaim(Some(&error)));
-                } else {
-                    self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
-                }
-                return self.input(|campaign, client| campaign.read_failed(error, client));
+                self.on_read_failed(error);
+                return;
             }
         };
+
         // R2: the wait for the holder counts from after the response.
-        context.observe(&self.request.key, &found, sent, context.clock.now(), consistency, &*self.request.observer);
-        let (obstacle, is_absent) = (found.obstacle(&self.request.key), matches!(found, StoredItem::Absent));
+        let received = context.clock.now();
+        context.observe(&self.request.key, &found, sent, received, consistency, &*self.request.observer);
+
+        let obstacle = found.obstacle(&self.request.key);
+        let is_absent = matches!(found, StoredItem::Absent);
         self.report(LeaseEvent::Obstacle(obstacle.as_ref()));
         let nominee = self.input(|campaign, client| {
             campaign.read_succeeded(sent, is_absent, obstacle, client);
             campaign.nomination(client, || context.table_state.verdict(false)).map(|names| names.owner.to_string())
         });
+
         let StoredItem::Record(record) = &found else { return };
         self.remember(record);
         if let Some(owner) = nominee {
@@ -383,12 +459,26 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// A read that is given up after `within` goes on in the background and opens a connection: otherwise tries would
-    /// never reach a store that takes longer to connect to.
+    fn on_read_failed(&mut self, error: Error) {
+        // A corrected policy may allow reads and still deny writes, so only a probe ends a candidate's denial.
+        let will_probe =
+            if error.kind() == ErrorKind::AccessDenied { self.input(Campaign::probe_again) } else { false };
+        if will_probe {
+            self.report(LeaseEvent::MayClaim(Some(&error)));
+        } else {
+            self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
+        }
+
+        self.input(|campaign, client| campaign.read_failed(error, client));
+    }
+
+    /// Reads the record, and gives up after `within`. The request then continues in the background, so that it opens a
+    /// connection. Otherwise tries would never reach a store that takes longer than `within` to connect to.
     async fn read_record(&self, consistency: Consistency, within: Option<Duration>) -> Result<StoredItem, Error> {
         let key = self.request.key.clone();
         let urgency = if self.request.rank() == Rank::Leader { Urgency::Candidate } else { Urgency::Normal };
         let Some(within) = within else { return self.context.store.read(&key, consistency, urgency).await };
+
         let context = Arc::clone(&self.context);
         let reading = tokio::spawn(async move {
             tokio::select! { biased;
@@ -396,8 +486,12 @@ impl<'a> Acquisition<'a> {
                 found = context.store.read(&key, consistency, urgency) => Some(found),
             }
         });
-        let answered = tokio::time::timeout(within, reading).await.ok().and_then(Result::ok).flatten();
-        answered.unwrap_or_else(|| Err(self.error(Failure::TooSlow)))
+
+        match tokio::time::timeout(within, reading).await {
+            Ok(Ok(Some(found))) => found,
+            // The client was shut down, the task has failed, or the time is over.
+            Ok(Ok(None) | Err(_)) | Err(_) => Err(self.error(Failure::TooSlow)),
+        }
     }
 
     /// R15: accepts the nomination in this record, by asking the leader to step down for `owner`.
@@ -410,25 +504,28 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Sends a claim that cannot be applied, because its condition names a version that was never written. The answer
-    /// shows whether this client may claim.
+    /// Sends a claim that cannot be applied, because its condition accepts only a version that was never written. The
+    /// response shows whether this client has the permission to claim.
     async fn probe(&mut self, until: Moment) {
-        let (context, key) = (Arc::clone(&self.context), self.request.key.clone());
+        let context = Arc::clone(&self.context);
+        let key = self.request.key.clone();
         let fields = self.fields(context.settings.lease_format, true);
         let probe = async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
-            let names = std::iter::once(version.clone()).collect();
+            let accepted_versions = std::iter::once(version.clone()).collect();
             let kind = WriteKind::Claim { fencing_token: 0 };
-            let write = Write { kind, ..Write::release(version, names, context.settings.timing.lease()) };
+            let write = Write { kind, ..Write::release(version, accepted_versions, context.settings.timing.lease()) };
             let permit = context.store.permit(Urgency::Low).await?;
             context.store.write(permit, &key, &write, &fields).await
         };
-        let answer = tokio::select! { biased;
-            // The next poll, or a takeover, does not wait for the answer.
+
+        let response = tokio::select! { biased;
+            // The probe is dropped when the next read or a takeover is due, so that it delays neither.
             () = self.wait(Some(until)) => return,
-            answer = probe => answer,
+            response = probe => response,
         };
-        match answer {
+
+        match response {
             Ok(_) => {
                 self.input(Campaign::probe_succeeded);
                 self.report(LeaseEvent::MayClaim(None));
@@ -439,24 +536,38 @@ impl<'a> Acquisition<'a> {
         }
     }
 
+    /// The names of the attributes that a claim removes from the record.
+    fn removed_attributes(&self) -> Vec<String> {
+        let lock = self.request.lock();
+        let is_set = |name: &String| lock.attributes.iter().any(|(set, _)| set == name);
+
+        let replaced = self.last_read.iter().flat_map(|read| &read.replaced_attributes).filter(|name| !is_set(name));
+        let mut removed: Vec<_> = lock.removed.iter().chain(replaced).cloned().collect();
+
+        // If the expiry time of an earlier holder stayed in the record, DynamoDB would delete the record while it is
+        // held.
+        if let Some(ttl) = self.context.table_state.ttl_attribute() {
+            // DynamoDB refuses an update that names an attribute twice.
+            let is_named = removed.contains(&ttl) || is_set(&ttl);
+            if !is_named && self.context.store.schema().check_attribute(&ttl).is_ok() {
+                removed.push(ttl);
+            }
+        }
+        removed
+    }
+
     /// What a claim writes besides the lease.
     fn fields(&self, lease_format: LeaseFormat, fencing_token_trusted: bool) -> RecordFields {
-        let (settings, request) = (&self.context.settings, &self.request);
-        let others = self.last_read.iter().flat_map(|read| &read.replaced);
-        let replaced = others.filter(|name| !request.lock().attributes.iter().any(|(kept, _)| kept == *name));
-        let mut removed: Vec<_> = request.lock().removed.iter().chain(replaced).cloned().collect();
-        // With the expiry of an earlier holder, DynamoDB would delete the held record. No attribute may be named twice.
-        removed.extend(self.context.table_state.ttl_attribute().filter(|ttl| {
-            let is_named = removed.contains(ttl) || request.lock().attributes.iter().any(|(name, _)| name == ttl);
-            !is_named && self.context.store.schema().check_attribute(ttl).is_ok()
-        }));
+        let settings = &self.context.settings;
+        let request = &self.request;
+
         RecordFields {
             owner: settings.owner.clone(),
             lease_format,
             data: request.data.clone(),
             candidate: self.candidate_name().cloned(),
             attributes: request.lock().attributes.clone(),
-            removed,
+            removed: self.removed_attributes(),
             acquired_at: self.context.wall_text(),
             token_change: fencing::token_change(settings.fencing, fencing_token_trusted),
             sealed: None,
@@ -467,32 +578,42 @@ impl<'a> Acquisition<'a> {
     }
 
     fn begin_claim(&mut self, expected: Option<&Version>, holder: Holder) -> Box<LeaseDriver> {
-        let (key, election) = (&self.request.key, self.request.election());
+        let key = &self.request.key;
         let ((format, fencing_token_trusted), last_term) = self.context.with_cached(key, |cached| {
-            // Only elections have a history.
-            let last_term = election.and_then(|_| cached.seen.as_ref()?.replaced_by_claim_on(expected?));
+            let last_term = match (&cached.seen, expected) {
+                // Only elections have a history.
+                (Some(seen), Some(expected)) if self.request.is_election() => seen.replaced_by_claim_on(expected),
+                _ => None,
+            };
             (self.claim_format(cached, expected), last_term)
         });
-        let (mut fields, observer) = (self.fields(format, fencing_token_trusted), Arc::clone(&self.request.observer));
-        let read = self.last_read.as_ref().filter(|read| Some(&read.version) == expected);
-        if let Some(data) = read.and_then(|read| read.moved.clone()) {
-            fields.move_data(data);
+
+        let mut fields = self.fields(format, fencing_token_trusted);
+        if let Some(read) = &self.last_read
+            && Some(&read.version) == expected
+            && let Some(data) = &read.data_to_move
+        {
+            fields.move_data(data.clone());
         }
-        let driver =
-            LeaseDriver::new(Arc::clone(&self.context), key.clone(), holder, fencing_token_trusted, fields, observer)
-                .with_rank(self.request.rank())
-                .with_release_files(self.request.limits.as_ref().map(|limits| &limits.release_files));
+
+        let context = Arc::clone(&self.context);
+        let observer = Arc::clone(&self.request.observer);
+        let driver = LeaseDriver::new(context, key.clone(), holder, fencing_token_trusted, fields, observer)
+            .with_rank(self.request.rank())
+            .with_release_files(self.request.limits.as_ref().map(|limits| &limits.release_files));
         self.last_term = last_term;
         Box::new(driver)
     }
 
     /// Drives a claim until it is handed out, refused or taken back.
-    async fn claim(&mut self, driver: &mut LeaseDriver, caller: &mut Caller) -> Claim {
+    async fn claim(&mut self, driver: &mut LeaseDriver, caller: &mut Caller) -> ClaimEnd {
         loop {
-            let (observed, error) = (driver.last_observed, driver.last_error.take());
+            let observed = driver.last_observed;
+            let error = driver.last_error.take();
             let step = self.choose(|choice, campaign, client| {
                 choice.step_claim(campaign, driver.holder(), error, observed, client)
             });
+
             match step {
                 ClaimStep::Drive => _ = self.unless_interrupted(caller, driver.advance()).await,
                 ClaimStep::Finish => _ = driver.finish().await,
@@ -507,25 +628,26 @@ impl<'a> Acquisition<'a> {
                         TakeBackReason::CutShort => {}
                     }
                 }
-                ClaimStep::Fail(failure) => caller.answer(Err(self.error(failure))),
+                ClaimStep::Fail(failure) => caller.reply(Err(self.error(failure))),
                 ClaimStep::HandOut => {
                     self.record_last_term();
                     self.report(LeaseEvent::Claimed { outcome: "acquired" });
-                    return Claim::Won;
+                    return ClaimEnd::Won;
                 }
                 ClaimStep::Refused => {
                     self.report(LeaseEvent::Claimed { outcome: "refused" });
-                    return Claim::TryAgain;
+                    return ClaimEnd::TryAgain;
                 }
-                ClaimStep::TryAgain => return Claim::TryAgain,
-                ClaimStep::Over => return Claim::Over,
+                ClaimStep::TryAgain => return ClaimEnd::TryAgain,
+                ClaimStep::Over => return ClaimEnd::Over,
             }
         }
     }
 
-    /// Waits for `work` while the caller waits too, and has time left.
+    /// Runs `work`. Drops it and returns `None` if the caller goes away or runs out of time first.
     async fn unless_interrupted<T>(&mut self, caller: &mut Caller, work: impl Future<Output = T>) -> Option<T> {
-        let (given_up, out_of_time) = (self.request.given_up(), self.out_of_time());
+        let given_up = self.request.given_up();
+        let out_of_time = self.out_of_time();
         tokio::select! { biased;
             () = caller.gone(given_up) => self.campaign.withdraw(),
             () = out_of_time => {}
@@ -536,17 +658,21 @@ impl<'a> Acquisition<'a> {
 
     async fn seal(&mut self, driver: &mut LeaseDriver, seen: Option<u64>, caller: &mut Caller) {
         self.record_last_term();
-        let (context, key) = (Arc::clone(&self.context), self.request.key.clone());
+
+        let context = Arc::clone(&self.context);
+        let key = self.request.key.clone();
         // Boxed: most clients seal nothing, and every waiter would reserve its size.
         let sealing = Box::pin(seal(&context, &key, driver, seen));
         let Some(result) = self.unless_interrupted(caller, sealing).await else { return };
+
         if let Err(error) = &result {
             self.report(LeaseEvent::Failed { error, request: FailedRequest::Other });
         }
         self.input(|campaign, client| campaign.sealed(result, client));
     }
 
-    /// The claim was applied, so the record has forgotten the term before, whatever becomes of this one.
+    /// Adds the previous term to the history. Call this once the claim is applied, even if it may still be taken back,
+    /// because the claim has overwritten that term in the record.
     fn record_last_term(&mut self) {
         if let Some(term) = self.last_term.take() {
             record_in_background(&self.context, &self.request.key, term, &self.request.observer);

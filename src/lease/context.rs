@@ -36,7 +36,7 @@ pub(crate) struct ClientSettings {
     pub(crate) fencing: FencingTokens,
     pub(crate) delete_on_release: bool,
     pub(crate) renewal: Renewal,
-    /// How many records are cached that no acquisition follows.
+    /// The capacity of the record cache. Records that an acquisition follows are kept even beyond it.
     pub(crate) cached_records: usize,
 }
 
@@ -52,20 +52,22 @@ pub(crate) struct Context {
     pub(crate) store: Store,
     pub(crate) clock: Clock,
     pub(crate) random: Random,
-    /// For everything besides leases, so that it does not change the versions of leases in simulated runs.
+    /// The randomness for everything besides leases. It is separate so that, in simulated runs, its use does not change
+    /// the versions of leases.
     pub(crate) background_random: Random,
     pub(crate) table_state: Arc<TableState>,
     /// Cancelled before the keeper drops its tasks, so that callers can distinguish its end from a panic of one task.
     pub(super) keeper_ended: CancellationToken,
     pub(crate) settings: ClientSettings,
     pub(crate) telemetry: Telemetry,
-    /// One permit, for the history that is read and written at present.
+    /// Has one permit, so that the client updates only one election's history at a time.
     pub(super) term_histories: Semaphore,
-    /// When the keeper checked its clock last, without the time of suspends.
+    /// When the keeper last checked its clock, in time that does not count suspends.
     progress: AtomicU64,
     pub(crate) pauses: Arc<PauseDetector>,
     /// Changes when the clock jumps: deadlines may have passed while timers stood still (R9).
     pub(crate) jumped: watch::Sender<()>,
+    /// Cancelled when the client is shut down.
     pub(crate) closing: CancellationToken,
     pub(crate) held: Registry,
     pub(crate) key_sets: KeySets,
@@ -74,10 +76,11 @@ pub(crate) struct Context {
     pub(super) heartbeat_priority: parking_lot::Mutex<HeartbeatPriority>,
     pub(super) sweeps: parking_lot::Mutex<BTreeMap<Key, LeftoverSearch>>,
     records: RecordCache,
-    report: Mutex<Vec<(Key, ReleaseOutcome)>>,
+    /// The locks that have ended since the shutdown began, each with the outcome of its release.
+    shutdown_report: Mutex<Vec<(Key, ReleaseOutcome)>>,
 }
 
-/// What the campaigns of a client share over all keys, and how those in a queue are woken.
+/// The state that all campaigns of a client share, and the wakers of the campaigns that wait in a queue.
 #[derive(Default)]
 struct Campaigns {
     all_keys: AllKeys,
@@ -107,12 +110,14 @@ impl Drop for Following {
 }
 
 impl Context {
-    /// The time that is written into records, for people. It follows the store's clock, so that the times of all hosts agree.
+    /// The time that is written into records, for people. It follows the store's clock, so that the times of all hosts
+    /// agree.
     pub(crate) fn wall_text(&self) -> String {
         Clock::text_of(self.store.corrected(self.clock.wall()))
     }
 
-    /// The same for the time in a version, and for comparisons with it. No lease depends on it.
+    /// The time that is written into versions and compared with them. It follows the store's clock too. No lease
+    /// depends on it.
     pub(crate) fn version_time(&self) -> Duration {
         self.store.corrected(self.clock.version_time())
     }
@@ -146,7 +151,7 @@ impl Context {
             heartbeat_groups: parking_lot::Mutex::default(),
             heartbeat_priority: parking_lot::Mutex::default(),
             sweeps: parking_lot::Mutex::default(),
-            report: Mutex::default(),
+            shutdown_report: Mutex::default(),
         }
     }
 
@@ -164,7 +169,9 @@ impl Context {
 
     /// Whether the keeper has run within the last `time`.
     pub(crate) fn progressed_within(&self, time: Duration) -> bool {
-        self.clock.awake().since(Moment::from_nanos(self.progress.load(Ordering::Acquire))) < time
+        let now = self.clock.awake();
+        let last_progress = Moment::from_nanos(self.progress.load(Ordering::Acquire));
+        now.since(last_progress) < time
     }
 
     /// Runs `read` on the cached record of `key`, and caches it if it is new.
@@ -177,60 +184,76 @@ impl Context {
         Following { context: Arc::clone(self), key: key.clone() }
     }
 
-    /// Runs `input` on this client as the campaigns for `key` see it now, and wakes those for which that has news.
+    /// Runs `input` with the present state of this client for `key`. Then wakes the releases and campaigns that must
+    /// step again because of what `input` has changed.
     pub(super) fn as_client<T>(&self, key: &Key, input: impl FnOnce(&mut Client<'_, Error>) -> T) -> T {
-        let (now, held_since, is_closing) = (self.clock.now(), self.held.since(key), self.closing.is_cancelled());
+        let now = self.clock.now();
+        let held_since = self.held.since(key);
+        let is_closing = self.closing.is_cancelled();
+
         self.with_cached(key, |cached| {
             let Campaigns { all_keys, wakers } = &mut *self.campaigns.lock();
             let key = &mut cached.known;
             let result = input(&mut Client { now, key, all_keys, held_since, is_closing, random: self });
-            if let Some(news) = cached.news.as_ref().filter(|_| key.take_release_change()) {
-                news.notify_waiters();
+
+            if let Some(release_changed) = &cached.release_changed {
+                let has_changed = key.take_release_change();
+                if has_changed {
+                    release_changed.notify_waiters();
+                }
             }
-            all_keys.tickets.woken().filter_map(|ticket| wakers.get(&ticket)).for_each(|waker| waker.notify_one());
+            for ticket in all_keys.tickets.woken() {
+                if let Some(waker) = wakers.get(&ticket) {
+                    waker.notify_one();
+                }
+            }
             result
         })
     }
 
-    /// What is notified when the campaign with this ticket is woken.
+    /// Returns the `Notify` by which the queue wakes the campaign that has this ticket.
     pub(super) fn watch_ticket(&self, ticket: Ticket) -> Arc<Notify> {
         Arc::clone(self.campaigns.lock().wakers.entry(ticket).or_default())
     }
 
-    /// Waits until the releases of `key` have news. Only those count that come after this call.
-    pub(super) fn news(&self, key: &Key) -> OwnedNotified {
-        self.with_cached(key, |cached| Arc::clone(cached.news.get_or_insert_default())).notified_owned()
+    /// Waits until a release of `key` by this client ends, or its offer to the next caller advances. Only changes after
+    /// this call count.
+    pub(super) fn release_changed(&self, key: &Key) -> OwnedNotified {
+        let notify = self.with_cached(key, |cached| Arc::clone(cached.release_changed.get_or_insert_default()));
+        notify.notified_owned()
     }
 
     pub(super) fn forget_ticket(&self, ticket: Ticket) {
         self.campaigns.lock().wakers.remove(&ticket);
     }
 
-    /// Call it after a change of [`held`](Self::held).
+    /// Wakes the callers that are queued for `key`. Call this after each change of [`held`](Self::held).
     pub(super) fn wake_queue(&self, key: &Key) {
         self.as_client(key, |client| client.key.holder_changed(client.all_keys));
     }
 
-    /// A caller with a limit has begun to wait for `key`, but has no campaign yet.
+    /// Requests a fresh read for a caller with a time limit that `began` to wait for `key`, but has no campaign yet.
     pub(crate) fn request_fresh_read(&self, key: &Key, began: Moment) {
         self.as_client(key, |client| client.request_fresh_read(began));
     }
 
-    /// Whether the lock is known to have been held during the call of such a caller.
+    /// Whether the lock is known to have been held during the call that `began` at that moment.
     pub(crate) fn was_held_since(&self, key: &Key, began: Moment) -> bool {
         self.as_client(key, |client| client.was_held_since(began))
     }
 
-    /// The error of a caller that has not got the lock in its time, by what was read last.
+    /// The error for a caller that has not got the lock in time. It names the holder that the cache shows.
     pub(crate) fn not_free(&self, key: &Key) -> Error {
-        let (is_own, now, fencing) = (self.held.since(key).is_some(), self.clock.now(), self.settings.fencing);
-        let occupant = self.records.peek(key, |cached| cached.occupant(is_own, fencing, now));
+        let is_own = self.held.since(key).is_some();
+        let now = self.clock.now();
+        let occupant = self.records.peek(key, |cached| cached.occupant(is_own, self.settings.fencing, now));
+
         let holder = self.records.peek(key, CachedRecord::holder).flatten();
         let holder = if is_own { Some(&self.settings.owner) } else { holder.as_ref() };
         Error::not_free(key, occupant.unwrap_or(Occupant::OtherClient)).held_by(holder.map(String::as_str))
     }
 
-    /// Adds to a record how long it has been unchanged, without caching it.
+    /// Notes in `record` for how long this client has seen its version. The record is not added to the cache.
     pub(crate) fn annotate(&self, record: &mut LockRecord) {
         let observed = record.observed();
         let since =
@@ -243,14 +266,15 @@ impl Context {
         self.with_cached(key, |cached| cached.format).unwrap_or(self.settings.lease_format)
     }
 
-    /// Caches what the store has answered, and reports what it means.
+    /// Caches the record that a response has shown, and reports it to `observer`. `received` must have been read from
+    /// the clock after the response arrived (R2).
     pub(crate) fn observe(
         &self,
         key: &Key,
         found: &StoredItem,
         sent: SentAt,
-        now: Moment,
-        by: Consistency,
+        received: Moment,
+        consistency: Consistency,
         observer: &dyn LeaseObserver,
     ) -> ObserveOutcome {
         let (outcome, held_until) = self.with_cached(key, |cached| {
@@ -259,14 +283,19 @@ impl Context {
                 cached.has_attributes = !record.attributes().is_empty();
             }
             cached.is_side_record = matches!(found, StoredItem::Record(record) if record.is_side_record());
-            let outcome = cached.known.observation.observe(found.seen(), sent, ReceivedAt(now), by);
-            if let (StoredItem::Record(record), true) = (found, outcome != ObserveOutcome::Stale) {
+
+            let outcome = cached.known.observation.observe(found.seen(), sent, ReceivedAt(received), consistency);
+
+            if let StoredItem::Record(record) = found
+                && outcome != ObserveOutcome::Stale
+            {
                 cached.movers = Movers::of(record);
                 let wall_time = |moment| self.version_time().saturating_sub(self.clock.now().since(moment));
-                SeenTerm::update(&mut cached.seen, record, sent, now, wall_time);
+                SeenTerm::update(&mut cached.seen, record, sent, received, wall_time);
             }
             (outcome, cached.known.observation.held_until())
         });
+
         observer.on_event(LeaseEvent::StoreResponded { has_written: false });
         if outcome != ObserveOutcome::Stale {
             observer.on_event(LeaseEvent::Observed { found, outcome, held_until });
@@ -283,26 +312,28 @@ impl Context {
     }
 
     /// Adds a lock to the report of the shutdown. Returns its index there; `None` if the client is not shut down.
-    pub(crate) fn report(&self, key: &Key, outcome: ReleaseOutcome) -> Option<usize> {
-        self.closing.is_cancelled().then(|| {
-            let mut report = self.lock_report();
-            report.push((key.clone(), outcome));
-            report.len() - 1
-        })
+    pub(super) fn add_to_shutdown_report(&self, key: &Key, outcome: ReleaseOutcome) -> Option<usize> {
+        if !self.closing.is_cancelled() {
+            return None;
+        }
+
+        let mut report = self.lock_shutdown_report();
+        report.push((key.clone(), outcome));
+        Some(report.len() - 1)
     }
 
-    pub(super) fn amend(&self, index: usize, outcome: ReleaseOutcome) {
-        if let Some((_, reported)) = self.lock_report().get_mut(index) {
+    pub(super) fn amend_shutdown_report(&self, index: usize, outcome: ReleaseOutcome) {
+        if let Some((_, reported)) = self.lock_shutdown_report().get_mut(index) {
             *reported = outcome;
         }
     }
 
-    pub(crate) fn reported(&self) -> Vec<(Key, ReleaseOutcome)> {
-        self.lock_report().clone()
+    pub(super) fn shutdown_report(&self) -> Vec<(Key, ReleaseOutcome)> {
+        self.lock_shutdown_report().clone()
     }
 
-    fn lock_report(&self) -> MutexGuard<'_, Vec<(Key, ReleaseOutcome)>> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_shutdown_report(&self) -> MutexGuard<'_, Vec<(Key, ReleaseOutcome)>> {
+        self.shutdown_report.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,8 +1,8 @@
 //! What users request from the task that holds their lock: one slot for each kind of request, never a queue.
 //!
-//! A user may send requests in a loop without a pause, from many threads. So only the last request of a kind counts,
-//! and the requests take no more memory than one of each kind. The task decides when it takes the next one: no renewal
-//! waits behind a user's requests (R10).
+//! A user may send requests in a loop without a pause, from many threads. So requests of one kind are merged, and take
+//! no more memory than one request. The task decides when it takes the next request, so that no renewal waits behind a
+//! user's requests (R10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,42 +17,44 @@ use crate::protocol::{EndReason, Moment};
 use crate::store::DataChange;
 use crate::timing::Timing;
 
-/// Waits for the result of a requested heartbeat.
+/// The channel to a caller that waits for the result of a requested heartbeat.
 pub(crate) type HeartbeatWaiter = oneshot::Sender<Result<(), Error>>;
 
 /// What a handle requests from the task that holds its lock.
 pub(crate) enum ControlRequest {
-    /// Cancels the token, lets work drain and then releases the lock.
+    /// Fires the cancellation token, lets work drain and then releases the lock.
     Resign(EndReason),
-    /// The same, with a release that changes the record. `late` is answered only if the lease had expired before.
+    /// Resigns, with a release that changes the record. Only if the lease has already expired does `late` get a reply,
+    /// which says whether the record was still released.
     Release { data: DataChange, delete: bool, late: oneshot::Sender<bool> },
-    /// Sends a heartbeat now. Boxed: every lock would reserve its size.
+    /// Sends a heartbeat now. Boxed, because otherwise every lock would reserve its size.
     Heartbeat(Box<HeartbeatRequest>),
 }
 
-/// A heartbeat besides the scheduled ones. It combines all that were requested since the last one was taken.
+/// A heartbeat besides the scheduled ones. It merges all requests that were made since the task last took one.
 #[derive(Default)]
 pub(crate) struct HeartbeatRequest {
-    /// Every write sets this until one of them succeeds.
+    /// The change of the data, which every write carries until one of them succeeds.
     pub(crate) data: Option<DataChange>,
     /// The lease from now on.
     pub(crate) lease: Option<LeaseChange>,
     pub(crate) waiters: Vec<HeartbeatWaiter>,
-    /// A caller requested the heartbeat itself, and not only a change of the data. It may have stopped waiting.
-    requested: bool,
+    /// Whether a caller has asked for the heartbeat itself, and not only for a change of the data. That caller may have
+    /// stopped waiting, so `waiters` does not tell.
+    is_explicit: bool,
 }
 
 /// A lease that a user requests, with the timing that belongs to it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum LeaseChange {
     Set(Timing),
-    /// Unless the lease is longer.
+    /// Sets the lease, unless it is longer already.
     AtLeast(Timing),
 }
 
 impl LeaseChange {
-    /// What both requests together mean.
-    fn then(self, later: Self) -> Self {
+    /// The one change that has the same effect as this change and then `later`.
+    fn followed_by(self, later: Self) -> Self {
         match (self, later) {
             (_, Self::Set(_)) => later,
             (Self::Set(set), Self::AtLeast(least)) => Self::Set(longer(set, least)),
@@ -60,11 +62,12 @@ impl LeaseChange {
         }
     }
 
-    /// The new timing, if this changes the present lease.
+    /// The new timing, or `None` if the `present` lease stays.
     pub(super) fn timing(self, present: Duration) -> Option<Timing> {
         match self {
             Self::Set(timing) => Some(timing),
-            Self::AtLeast(timing) => Some(timing).filter(|timing| timing.lease() > present),
+            Self::AtLeast(timing) if timing.lease() > present => Some(timing),
+            Self::AtLeast(_) => None,
         }
     }
 }
@@ -87,33 +90,43 @@ impl HeartbeatWaiters {
         self.waiting.extend(waiters.into_iter().map(|waiter| (now, waiter)));
     }
 
-    /// Answers every request made until `sent`: a heartbeat that was sent before a request does not answer it.
-    pub(super) fn answer(&mut self, sent: Moment, result: &Result<(), Error>) {
-        let answered = self.waiting.extract_if(.., |(requested, _)| *requested <= sent);
-        answer_all(answered.map(|(_, waiter)| waiter), result);
+    /// Replies to every request made until `sent`. Later requests keep waiting, because a heartbeat that was sent
+    /// before a request does not serve it.
+    fn reply(&mut self, sent: Moment, result: &Result<(), Error>) {
+        let served = self.waiting.extract_if(.., |(requested_at, _)| *requested_at <= sent);
+        reply_to_all(served.map(|(_, waiter)| waiter), result);
     }
 
-    /// A heartbeat has this result. After an error that may pass, callers wait for its retries.
+    /// Replies to all callers with `error`.
+    pub(super) fn fail_all(&mut self, error: Error) {
+        self.reply(Moment::NEVER, &Err(error));
+    }
+
+    /// Handles the result of the heartbeat that was sent at `sent`. After a transient error, callers keep waiting for
+    /// the retries.
     ///
-    /// Returns whether they need another heartbeat, because an older one has succeeded and ended the retries.
+    /// Returns whether another heartbeat must be requested. That is so if this result has ended the retries, but its
+    /// heartbeat was sent too early for some of the callers.
     pub(super) fn on_result(&mut self, sent: Moment, result: Result<(), Error>) -> bool {
         if result.as_ref().is_err_and(|error| error.kind().is_transient()) {
             self.failure = result.err();
             return false;
         }
-        self.answer(sent, &result);
-        self.failure.take().is_some() && !self.waiting.is_empty()
+
+        self.reply(sent, &result);
+        let was_retrying = self.failure.take().is_some();
+        was_retrying && !self.waiting.is_empty()
     }
 
-    /// The deadline has ended the retries.
+    /// Replies with the error of the last heartbeat, if it failed, because the deadline has ended the retries.
     pub(super) fn on_deadline(&mut self) {
         if let Some(failure) = self.failure.take() {
-            self.answer(Moment::NEVER, &Err(failure));
+            self.fail_all(failure);
         }
     }
 }
 
-pub(super) fn answer_all(waiters: impl IntoIterator<Item = HeartbeatWaiter>, result: &Result<(), Error>) {
+pub(super) fn reply_to_all(waiters: impl IntoIterator<Item = HeartbeatWaiter>, result: &Result<(), Error>) {
     for waiter in waiters {
         // The caller may have gone. Its waker is user code, whose panic must not end this task.
         catch_panic(|| drop(waiter.send(result.clone())));
@@ -124,18 +137,18 @@ pub(super) fn answer_all(waiters: impl IntoIterator<Item = HeartbeatWaiter>, res
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeartbeatFilter {
     None,
-    /// Not those that only change the data.
+    /// Only heartbeats that a caller has asked for explicitly, and not those that only change the data.
     Requested,
     All,
 }
 
-/// The end that the handles share. Dropping it releases the lock, unless it was [lent](Self::lend).
+/// The end of the channel that the handles share. Dropping it releases the lock, unless it was [lent](Self::lend).
 pub(crate) struct ControlSender {
     channel: Arc<ControlChannel>,
     is_lent: bool,
 }
 
-/// The end of the task.
+/// The end of the channel that belongs to the task that holds the lock.
 pub(crate) struct ControlReceiver(Arc<ControlChannel>);
 
 struct ControlChannel {
@@ -147,16 +160,24 @@ struct ControlChannel {
 #[derive(Default)]
 struct PendingRequests {
     heartbeat: Option<Box<HeartbeatRequest>>,
-    /// The first planned end and the first immediate one. Further ones change nothing.
-    resign: [Option<EndReason>; 2],
+    /// The first planned end that was requested. Further ones change nothing.
+    planned_end: Option<EndReason>,
+    /// The first resignation that takes effect immediately. Further ones change nothing.
+    immediate_end: Option<EndReason>,
     release: Option<ControlRequest>,
-    handles_gone: bool,
+    are_handles_gone: bool,
     /// When the first immediate end was requested: a resignation, a release, or the drop of the last handle.
     given_up_at: Option<Moment>,
-    task_gone: bool,
+    is_task_gone: bool,
 }
 
-/// Waiters that have gone are only removed once there are this many.
+impl PendingRequests {
+    fn has_end_request(&self) -> bool {
+        self.are_handles_gone || self.release.is_some() || self.planned_end.is_some() || self.immediate_end.is_some()
+    }
+}
+
+/// Waiters whose callers have gone are removed only once the list of waiters is this long.
 const MAX_CLOSED_WAITERS: usize = 64;
 
 pub(crate) fn control_channel(clock: Clock) -> (ControlSender, ControlReceiver) {
@@ -170,7 +191,8 @@ impl ControlChannel {
         self.pending.lock()
     }
 
-    /// Call it before an immediate end is requested. The task may see that request only after a pause of the process.
+    /// Notes the time at which the user gives the lease up. Call this before an immediate end is requested. The task
+    /// may see that request only after a pause of the process, but the time of the request decides the end reason (R8).
     fn note_given_up(&self) {
         let now = self.clock.glance(self.clock.total_set_back());
         let mut pending = self.pending();
@@ -185,56 +207,70 @@ impl ControlSender {
     }
 
     pub(crate) fn resign(&self, reason: EndReason) {
-        if !reason.is_planned() {
+        if reason.is_planned() {
+            self.channel.pending().planned_end.get_or_insert(reason);
+        } else {
             self.channel.note_given_up();
+            self.channel.pending().immediate_end.get_or_insert(reason);
         }
-        self.channel.pending().resign[usize::from(!reason.is_planned())].get_or_insert(reason);
         self.channel.changed.notify_one();
     }
 
-    /// The receiver learns whether a lease that had expired was released.
+    /// Requests the release. If the lease has already expired, the returned receiver learns whether the record was
+    /// still released.
     pub(crate) fn release(&self, data: DataChange, delete: bool) -> oneshot::Receiver<bool> {
         self.channel.note_given_up();
         let (late, is_released) = oneshot::channel();
+
         let mut pending = self.channel.pending();
-        if !pending.task_gone {
+        if !pending.is_task_gone {
             pending.release = Some(ControlRequest::Release { data, delete, late });
         }
         drop(pending);
+
         self.channel.changed.notify_one();
         is_released
     }
 
-    /// Joins a heartbeat that is already requested, if there is one. `false` if the lock has ended.
+    /// Requests a heartbeat, or merges the request into one that is pending. Returns `false` if the lock has ended.
     pub(crate) fn request_heartbeat(
         &self,
         data: Option<DataChange>,
         lease: Option<LeaseChange>,
         waiter: Option<HeartbeatWaiter>,
     ) -> bool {
-        // Dropped after the lock: data may be large.
-        let (mut closed, mut replaced) = (Vec::new(), None);
+        // These values are dropped only after the mutex is unlocked, because the data may be large.
+        let mut closed_waiters = Vec::new();
+        let mut replaced_data = None;
+
         {
             let mut pending = self.channel.pending();
-            if pending.task_gone {
+            if pending.is_task_gone {
                 return false;
             }
+
             let heartbeat = pending.heartbeat.get_or_insert_default();
             if data.is_some() {
-                replaced = std::mem::replace(&mut heartbeat.data, data);
+                replaced_data = std::mem::replace(&mut heartbeat.data, data);
             }
             heartbeat.lease = match (heartbeat.lease, lease) {
-                (Some(before), Some(lease)) => Some(before.then(lease)),
-                (before, lease) => lease.or(before),
+                (Some(earlier), Some(lease)) => Some(earlier.followed_by(lease)),
+                (earlier, lease) => lease.or(earlier),
             };
-            heartbeat.requested |= waiter.is_some();
+            if waiter.is_some() {
+                heartbeat.is_explicit = true;
+            }
+
+            // The list is searched only when it would have to grow, which keeps the average cost of a request constant.
             let waiters = &mut heartbeat.waiters;
             if waiters.len() >= MAX_CLOSED_WAITERS && waiters.len() == waiters.capacity() {
-                closed.extend(waiters.extract_if(.., |waiter| waiter.is_closed()));
+                closed_waiters.extend(waiters.extract_if(.., |waiter| waiter.is_closed()));
             }
             waiters.extend(waiter);
         }
-        drop((closed, replaced));
+
+        drop(closed_waiters);
+        drop(replaced_data);
         self.channel.changed.notify_one();
         true
     }
@@ -244,7 +280,7 @@ impl Drop for ControlSender {
     fn drop(&mut self) {
         if !self.is_lent {
             self.channel.note_given_up();
-            self.channel.pending().handles_gone = true;
+            self.channel.pending().are_handles_gone = true;
         }
         self.channel.changed.notify_one();
     }
@@ -266,23 +302,32 @@ impl ControlReceiver {
         }
     }
 
+    /// The result of [`next`](Self::next), or `None` if that has to wait.
     fn take(&self, heartbeats: HeartbeatFilter) -> Option<Option<ControlRequest>> {
         let mut pending = self.0.pending();
-        let requested = pending.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.requested);
-        // A heartbeat comes before an end that was requested after it: the release then carries its data.
-        let ends = pending.handles_gone || pending.release.is_some() || pending.resign.iter().any(Option::is_some);
-        if (ends || heartbeats == HeartbeatFilter::All || (heartbeats == HeartbeatFilter::Requested && requested))
-            && let Some(heartbeat) = pending.heartbeat.take()
-        {
+
+        let passes_filter = match heartbeats {
+            HeartbeatFilter::None => false,
+            HeartbeatFilter::Requested => pending.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.is_explicit),
+            HeartbeatFilter::All => true,
+        };
+        // Whatever the filter, a heartbeat is taken before an end, so that the release carries the heartbeat's data.
+        let takes_heartbeat = passes_filter || pending.has_end_request();
+        if takes_heartbeat && let Some(heartbeat) = pending.heartbeat.take() {
             return Some(Some(ControlRequest::Heartbeat(heartbeat)));
         }
-        if let Some(reason) = pending.resign.iter_mut().find_map(Option::take) {
+
+        if let Some(reason) = pending.planned_end.take() {
+            return Some(Some(ControlRequest::Resign(reason)));
+        }
+        if let Some(reason) = pending.immediate_end.take() {
             return Some(Some(ControlRequest::Resign(reason)));
         }
         if let Some(release) = pending.release.take() {
             return Some(Some(release));
         }
-        pending.handles_gone.then_some(None)
+
+        if pending.are_handles_gone { Some(None) } else { None }
     }
 }
 
@@ -290,7 +335,7 @@ impl Drop for ControlReceiver {
     fn drop(&mut self) {
         let requests = {
             let mut pending = self.0.pending();
-            pending.task_gone = true;
+            pending.is_task_gone = true;
             (pending.heartbeat.take(), pending.release.take())
         };
         // Dropping the waiters reports the end of the lock to their callers, and runs their wakers.
@@ -312,7 +357,7 @@ mod tests {
         let (open, _waits) = oneshot::channel();
         assert!(controls.request_heartbeat(None, None, Some(open)));
         for number in 0..100_000 {
-            // A caller that does not wait for the answer.
+            // A caller that does not wait for the reply.
             let (done, _) = oneshot::channel();
             assert!(controls.request_heartbeat(data(number), None, Some(done)));
         }

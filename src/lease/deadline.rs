@@ -1,6 +1,6 @@
 //! The deadline of a lease: one atomic number, read without a lock (R8, R9).
 //!
-//! The module above chooses the atomics, so that a test can check every interleaving.
+//! The parent module chooses the atomics, so that a model checker can replace them and try every interleaving.
 
 use super::atomic::{AtomicU64, Ordering};
 use crate::protocol::Moment;
@@ -8,8 +8,10 @@ use crate::protocol::Moment;
 /// The deadline of a lease that is over for good (R8).
 const OVER: u64 = 0;
 
-/// Until when a lease may be believed in. [`OVER`] is final. Every other value is stored by compare-exchange only:
-/// otherwise the answer to a renewal, on the keeper, could revive a lease that has ended meanwhile (R8).
+/// Until when a lease is valid.
+///
+/// [`OVER`] is final. Every other value is stored only by compare-exchange, because otherwise the keeper could publish
+/// a renewal over [`OVER`], and so revive a lease that another thread has just ended (R8).
 #[derive(Debug)]
 pub(crate) struct Deadline(AtomicU64);
 
@@ -18,7 +20,7 @@ impl Deadline {
         Self(AtomicU64::new(until.nanos()))
     }
 
-    /// Once the lease is over: the clock's origin, which is long past.
+    /// The deadline. Once the lease is over, this is the clock's origin, which is long past.
     pub(crate) fn until(&self) -> Moment {
         Moment::from_nanos(self.0.load(Ordering::Acquire))
     }
@@ -30,6 +32,7 @@ impl Deadline {
             self.end();
             return false;
         };
+
         let mut current = self.0.load(Ordering::Acquire);
         // R8: [`OVER`] is never replaced.
         while current != OVER && current != until.nanos() {
@@ -41,9 +44,11 @@ impl Deadline {
         false
     }
 
-    /// Ends the lease for good. A swap although the old value is not needed: then every change reads the value that it
-    /// replaces, and all changes have one order. A plain store has that order too, but the model checker does not know
-    /// it.
+    /// Ends the lease for good.
+    ///
+    /// This is a swap although the old value is not needed. Every change then reads the value that it replaces, which
+    /// puts all changes in one order. A plain store would have that order too, but the model checker does not know
+    /// that.
     pub(crate) fn end(&self) {
         self.0.swap(OVER, Ordering::AcqRel);
     }

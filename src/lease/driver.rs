@@ -1,4 +1,9 @@
-//! Drives one [`Holder`]: sends its requests and gives it their answers. Decides nothing itself.
+//! Drives one [`Holder`]: reads the clock, sends the holder's requests, and passes the responses back to it.
+//!
+//! The holder decides whether the lease is held, and until when. The driver decides what a write carries besides the
+//! lease: for example, it stops sending data that the table refuses. It also delays a write that has no permit yet.
+//!
+//! Start reading at [`LeaseDriver::advance`].
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -29,35 +34,48 @@ use crate::store::{
     DataChange, Key, PastTerm, Permit, RecordFields, RecordedEnd, StoredItem, TokenChange, Use, Written,
 };
 
-/// Randomness is missing only for moments at boot. The lease may expire meanwhile, which is safe.
+/// The pause before a write is tried again if there was no randomness for its version, which happens only briefly at
+/// boot. The lease may expire meanwhile, which is safe.
 const NO_RANDOMNESS_PAUSE: Duration = Duration::from_millis(100);
 
-/// One acquisition, from its claim to its release. Passed on in a box: every future on the way would reserve its size.
+/// Drives one acquisition, from its claim to its release. It is passed around in a box, because otherwise every future
+/// that handles it would reserve its size.
 pub(crate) struct LeaseDriver {
     context: Arc<Context>,
     key: Key,
     holder: Holder,
-    /// Whether the record that was claimed guarantees that the token is new (R6).
+    /// Whether the record that was claimed guarantees that the fencing token is new (R6).
     fencing_token_trusted: bool,
     record: RecordChanges,
     observer: Arc<dyn LeaseObserver>,
     in_flight: RequestsInFlight,
     rank: Rank,
-    /// For the write that is due, from one call of `advance` to the next. Boxed: few writes must wait.
-    granted: Option<Box<Permit>>,
+    /// The permit that the due write has waited for, kept from one call of `advance` to the next. Boxed, because few
+    /// writes must wait.
+    granted_permit: Option<Box<Permit>>,
     /// By how much the clock had gone back in total at the last check.
     clock_set_back: u64,
     /// Set while the fencing token is being sealed. Boxed: most locks seal nothing.
     sealing: Option<Box<Sealing>>,
-    /// Has the release for the case that this process dies.
-    release_file: Option<Box<ReleaseFiles>>,
-    /// Only where records may be deleted.
-    creating: Option<Box<CreatingWrites>>,
+    /// The files that store the release, so that another process can send it if this one dies.
+    release_files: Option<Box<ReleaseFiles>>,
+    /// The writes that may create the record, and so may bring it back after its deletion. `None` with fencing tokens,
+    /// because records are then never deleted.
+    creating_writes: Option<Box<CreatingWrites>>,
     /// The last error, until the driver's owner takes it.
     pub(super) last_error: Option<Error>,
+    /// How the last record that a response has shown compares with the cached one.
     pub(super) last_observed: ObserveOutcome,
     /// The result of the last renewal, and when it was sent.
     pub(super) last_renewal: Option<(SentAt, Result<(), Error>)>,
+}
+
+/// What [`LeaseDriver::advance`] does once it has queued the requests that are due.
+enum AfterQueuing {
+    /// Return at once, because the caller must act on a change of the lease before any request is polled.
+    Return,
+    /// Poll the requests in flight until there is a response, `until` has come, or `permit` is granted.
+    Wait { until: Option<Moment>, permit: Option<Box<Permit>> },
 }
 
 impl LeaseDriver {
@@ -69,9 +87,10 @@ impl LeaseDriver {
         fields: RecordFields,
         observer: Arc<dyn LeaseObserver>,
     ) -> Self {
+        let may_delete_record = context.settings.fencing == FencingTokens::Disabled;
         Self {
             clock_set_back: context.clock.total_set_back(),
-            creating: (context.settings.fencing == FencingTokens::Disabled).then(Box::default),
+            creating_writes: if may_delete_record { Some(Box::default()) } else { None },
             context,
             key,
             holder,
@@ -80,9 +99,9 @@ impl LeaseDriver {
             observer,
             in_flight: RequestsInFlight::default(),
             rank: Rank::Lock,
-            granted: None,
+            granted_permit: None,
             sealing: None,
-            release_file: None,
+            release_files: None,
             last_error: None,
             last_observed: ObserveOutcome::Changed,
             last_renewal: None,
@@ -90,14 +109,15 @@ impl LeaseDriver {
     }
 
     pub(super) fn with_release_files(self, files: Option<&ReleaseFiles>) -> Self {
-        Self { release_file: files.filter(|files| !files.is_empty()).cloned().map(Box::new), ..self }
+        let release_files = files.filter(|files| !files.is_empty()).cloned().map(Box::new);
+        Self { release_files, ..self }
     }
 
     pub(super) fn with_rank(self, rank: Rank) -> Self {
         Self { rank, ..self }
     }
 
-    /// Of a request that the lease needs besides its own writes.
+    /// The urgency of a request that the lease needs besides its own writes, such as a read or a seal.
     pub(super) fn urgency(&self) -> Urgency {
         let now = self.context.clock.now();
         self.holder.held_until().map_or(Urgency::Normal, |until| Urgency::Lease(self.rank, until.since(now)))
@@ -115,7 +135,7 @@ impl LeaseDriver {
         self.holder.phase()
     }
 
-    /// The outcome for users, once nothing is left to do.
+    /// The outcome of the release. `None` until the acquisition is over.
     pub(super) fn outcome(&self) -> Option<ReleaseOutcome> {
         match self.phase() {
             Phase::Ended(outcome) => Some(outcome),
@@ -145,26 +165,30 @@ impl LeaseDriver {
         self.holder.can_send_write()
     }
 
-    /// What the record contains besides the lease. Handles share it.
+    /// What the record contains besides the lease. The handles of the lock share this value.
     pub(super) fn content(&self) -> &Arc<ArcSwap<RecordContent>> {
         self.record.content()
     }
 
-    /// Publishes the lease to those who share it. Expires it first if its deadline has passed (R8).
+    /// Copies the holder's deadlines into `state`, where user code reads them. Ends the lease first if its deadline has
+    /// passed (R8).
     pub(super) fn publish(&mut self, state: &LeaseState, now: Moment) {
         self.holder.expire(now);
         state.publish(self.holder.held_until(), self.holder.hard_deadline());
+
         if self.holder.held_until().is_some() {
             state.set_at_risk(self.holder.misses() > 0);
             state.set_overdue_at(self.holder.overdue_at());
         }
     }
 
-    /// Changes what later writes set in the record. `false` if the lease has ended, so that no heartbeat follows.
+    /// Sets the data and the lease of later writes. Returns `false` if the lease has ended, so that no heartbeat
+    /// follows.
     pub(super) fn change(&mut self, data: Option<DataChange>, lease: Option<LeaseChange>) -> bool {
         if self.holder.held_until().is_none() {
             return false;
         }
+
         if let Some(data) = data {
             self.record.set_data(data);
         }
@@ -174,13 +198,14 @@ impl LeaseDriver {
         true
     }
 
-    /// What the release changes in the record besides the lease. `false` if a release without this is on its way.
+    /// Sets what the release changes in the record besides the lease. Returns `false` if it is too late for that,
+    /// because the release has begun.
     pub(super) fn set_release(&mut self, data: DataChange, delete: bool) -> bool {
-        let is_open = !matches!(self.phase(), Phase::Releasing | Phase::Ended(_));
-        if is_open {
-            self.record.set_release(data, delete);
+        if matches!(self.phase(), Phase::Releasing | Phase::Ended(_)) {
+            return false;
         }
-        is_open
+        self.record.set_release(data, delete);
+        true
     }
 
     pub(super) fn release_policy(&self) -> ReleasePolicy {
@@ -188,11 +213,16 @@ impl LeaseDriver {
         ReleasePolicy {
             poll_interval: self.context.settings.timing.poll(),
             is_plain: !fields.delete_on_release && fields.data == DataChange::Keep,
-            fencing_token: (fields.token_change == TokenChange::Set).then(|| self.holder.fencing_token()),
+            fencing_token: self.written_fencing_token(),
         }
     }
 
-    /// The lease ends now. `None`: it was never handed out.
+    /// The fencing token that this acquisition writes into the record. `None` if it writes none.
+    fn written_fencing_token(&self) -> Option<u64> {
+        if self.record.fields().token_change == TokenChange::Set { Some(self.holder.fencing_token()) } else { None }
+    }
+
+    /// Makes the release record that the lease has ended now. `reason` is `None` if the lease was never handed out.
     pub(super) fn record_end(&mut self, reason: Option<EndReason>) {
         self.record.set_end(RecordedEnd { reason, at: self.context.wall_text() });
     }
@@ -201,12 +231,13 @@ impl LeaseDriver {
         self.record.set_end_of_drain(self.context.wall_text());
     }
 
-    /// The term that this lease was, once it is released.
+    /// This term as an entry for the history of the election. Call this after the release.
     pub(super) fn ended_term(&self) -> Option<PastTerm> {
         PastTerm::of_holder(self.record.fields(), self.holder.fencing_token())
     }
 
-    /// The claim is taken back. Its release stores no data, because the caller never had the lock.
+    /// Prepares the release of a claim that is taken back. That release stores no data, because the caller never had
+    /// the lock.
     pub(super) fn never_handed_out(&mut self) {
         self.record.set_data(DataChange::Keep);
         self.record_end(None);
@@ -216,20 +247,20 @@ impl LeaseDriver {
         &mut self.sealing
     }
 
-    /// Replaces the claim's token by the one that was sealed in the fence record.
-    pub(super) fn set_sealed_fencing_token(&mut self, token: u64) {
-        if token != self.holder.fencing_token() {
-            self.record.set_sealed_fencing_token(token);
+    /// Replaces the claim's fencing token by the one that was sealed in the fence record.
+    pub(super) fn set_sealed_fencing_token(&mut self, fencing_token: u64) {
+        if fencing_token != self.holder.fencing_token() {
+            self.record.set_sealed_fencing_token(fencing_token);
         }
-        self.holder.set_fencing_token(token);
+        self.holder.set_fencing_token(fencing_token);
     }
 
-    /// The end of the lease was reported. Drops its requests, and reports nothing more.
+    /// Drops the requests in flight, and stops reporting events. Call this once the end of the lease has been reported.
     pub(super) fn detach(&mut self) {
         self.in_flight = RequestsInFlight::default();
         self.observer = Arc::new(NoopObserver);
-        // It may belong to the next term by then.
-        self.release_file = None;
+        // By the time of a late release, the files may hold the release of the next term.
+        self.release_files = None;
     }
 
     /// Begins the release of an abandoned lease.
@@ -260,94 +291,142 @@ impl LeaseDriver {
         true
     }
 
-    /// Runs until an answer was processed, the deadline or the next heartbeat is due, or the clock jumped.
+    /// Sends the requests that are due, and runs until a response was processed, a timer of the holder is due, a permit
+    /// was granted, or the clock jumped.
+    ///
+    /// A call has two parts. First it only queues requests, as futures that have not been polled, so nothing leaves the
+    /// process. Then it polls them. If the first part shortens the lease, ends it or counts a miss, the call returns
+    /// before the second part.
+    ///
+    /// R1 depends on that order. While users have the lease, the caller must [`publish`](Self::publish) it between any
+    /// two calls, as `Hold::drive` does. Users then see the earlier deadline of a shortened lease before its write
+    /// leaves.
     ///
     /// Cancel safe: requests in flight stay in flight.
     pub(super) async fn advance(&mut self) {
         self.in_flight.drop_settled(&self.holder);
-        let before = self.phase();
         if self.notice_clock_set_back() {
             return;
         }
-        let (mut granted, mut waiting) = (self.granted.take(), None);
-        let until = loop {
-            let (now, misses) = (self.context.clock.now(), self.holder.misses());
-            let is_held_up = self.holder.is_unsent_write_late(now);
-            let step = self.holder.step(now);
-            if self.holder.misses() > misses {
-                // R5: a write is late. The caller acts on that before it awaits anything; the write stays in flight.
-                return self.on_late_write(is_held_up.then_some(SentAt(now)));
-            }
-            match step {
-                Step::Send => {
-                    let urgency = Urgency::of_next_write(&self.holder, self.rank, now);
-                    let allowed_from = self.context.heartbeat_priority.lock().allows_from(urgency);
-                    if now < allowed_from {
-                        break Some(self.holder.on_send_delayed(now).min(allowed_from));
-                    }
-                    let permit = granted.take().map_or_else(|| self.context.store.request_permit(urgency), |its| *its);
-                    if permit.is_waiting() {
-                        waiting = Some(Box::new(permit));
-                        break Some(self.holder.on_send_delayed(now));
-                    }
-                    let before = (self.holder.held_until(), self.holder.hard_deadline());
-                    if !self.send(permit) {
-                        break Some(self.context.clock.now().after(NO_RANDOMNESS_PAUSE));
-                    }
-                    if self.holder.held_until() < before.0 || self.holder.hard_deadline() < before.1 {
-                        // R1: this write shortens the lease, so the earlier deadline is published before it leaves.
-                        // Its future is polled for the first time in the next call.
-                        return;
-                    }
-                }
-                Step::Read => self.read(),
-                Step::Wait(until) => break Some(until),
-                Step::Idle => break None,
-            }
-        };
-        drop(granted);
-        if self.phase() != before {
-            // The deadline has just passed: the caller acts on that before it awaits anything.
-            return;
-        }
+
+        let AfterQueuing::Wait { until, permit } = self.queue_due_requests() else { return };
         if self.in_flight.is_empty() && until.is_none() {
             // Only an input from outside can change anything now.
             return std::future::pending().await;
         }
+
         let mut jumped = self.context.jumped.subscribe();
-        // R8: the deadline comes first, because an answer that arrives together with it is too late.
-        let answer = tokio::select! { biased;
+        // R8: the deadline comes first, because a response that arrives together with it is too late.
+        let response = tokio::select! { biased;
             () = sleep_until(self.context.clock, until) => None,
             _ = jumped.changed() => None,
-            answer = self.in_flight.next() => Some(answer),
-            Some(()) = OptionFuture::from(waiting.as_deref().map(Permit::granted)) => None,
+            // Queued requests leave the process here, when they are first polled.
+            response = self.in_flight.next() => Some(response),
+            Some(()) = OptionFuture::from(permit.as_deref().map(Permit::granted)) => None,
         };
-        self.granted = waiting.filter(|permit| !permit.is_waiting());
-        if let Some((sent, answer)) = answer {
-            self.on_answer(sent, answer);
+
+        self.granted_permit = permit.filter(|permit| !permit.is_waiting());
+        if let Some((sent, response)) = response {
+            self.on_response(sent, response);
         }
     }
 
-    /// Sends a write. `false` if the operating system provides no randomness for its version.
-    fn send(&mut self, permit: Permit) -> bool {
+    /// Steps the holder, and queues the requests that it asks for, until there is something to wait for or the caller
+    /// must act. Polls no request.
+    fn queue_due_requests(&mut self) -> AfterQueuing {
+        let phase_before = self.phase();
+        let mut granted_permit = self.granted_permit.take();
+        let mut waiting_permit = None;
+
+        let until = loop {
+            let now = self.context.clock.now();
+            let misses_before = self.holder.misses();
+            let is_unsent_write_late = self.holder.is_unsent_write_late(now);
+            let step = self.holder.step(now);
+
+            if self.holder.misses() > misses_before {
+                // R5: a write is late. The caller acts on that before it awaits anything; the write stays in flight.
+                let unsent = if is_unsent_write_late { Some(SentAt(now)) } else { None };
+                self.on_late_write(unsent);
+                return AfterQueuing::Return;
+            }
+
+            match step {
+                Step::Send => {}
+                Step::Read => {
+                    self.queue_read();
+                    continue;
+                }
+                Step::Wait(until) => break Some(until),
+                Step::Idle => break None,
+            }
+
+            // R11: the write may have to let more urgent requests go first.
+            let urgency = Urgency::of_next_write(&self.holder, self.rank, now);
+            let allowed_from = self.context.heartbeat_priority.lock().allows_from(urgency);
+            if now < allowed_from {
+                let step_again_at = self.holder.on_send_delayed(now);
+                break Some(step_again_at.min(allowed_from));
+            }
+
+            let permit = match granted_permit.take() {
+                Some(permit) => *permit,
+                None => self.context.store.request_permit(urgency),
+            };
+            if permit.is_waiting() {
+                waiting_permit = Some(Box::new(permit));
+                break Some(self.holder.on_send_delayed(now));
+            }
+
+            let old_deadline = self.holder.held_until();
+            let old_hard_deadline = self.holder.hard_deadline();
+            let is_queued = self.queue_write(permit);
+            if !is_queued {
+                break Some(self.context.clock.now().after(NO_RANDOMNESS_PAUSE));
+            }
+
+            let shortens_lease =
+                self.holder.held_until() < old_deadline || self.holder.hard_deadline() < old_hard_deadline;
+            if shortens_lease {
+                // R1: the caller must publish the earlier deadline before the next call polls this write.
+                return AfterQueuing::Return;
+            }
+        };
+        drop(granted_permit);
+
+        if self.phase() != phase_before {
+            // The deadline has just passed. The caller acts on that before it awaits anything.
+            return AfterQueuing::Return;
+        }
+        AfterQueuing::Wait { until, permit: waiting_permit }
+    }
+
+    /// Queues the holder's next write, which leaves when its future is first polled. Returns `false` if the operating
+    /// system provides no randomness for its version.
+    fn queue_write(&mut self, permit: Permit) -> bool {
         let Some(version) = self.context.random.version_at(self.context.version_time()) else { return false };
+
         // R1: the lease counts from here. The clock is read before the request is built, and before it leaves.
         let sent = SentAt(self.context.clock.now());
         if let Some(sealing) = &mut self.sealing {
             sealing.on_write_sent(&version);
         }
         let write = Box::new(self.holder.begin(sent, version.clone()));
-        if let Some(creating) = &mut self.creating {
-            creating.sent(&write, sent, self.record.fields().delete_on_release);
+
+        if let Some(creating_writes) = &mut self.creating_writes {
+            creating_writes.sent(&write, sent, self.record.fields().delete_on_release);
         }
         if write.withdrawn_fencing_token.is_some() {
-            // R7: only a record refuses the late claim.
+            // R7: this release takes back a claim that may still arrive. Only an existing record refuses that claim.
             self.record.keep_record();
         }
-        self.store_last_will(&write);
+        self.store_crash_release(&write);
+
         let useful_until = self.holder.useful_until(write.kind, sent);
-        let (context, key) = (Arc::clone(&self.context), self.key.clone());
-        let (fields, revision) = (Arc::clone(self.record.fields()), self.record.revision());
+        let context = Arc::clone(&self.context);
+        let key = self.key.clone();
+        let fields = Arc::clone(self.record.fields());
+        let revision = self.record.revision();
         let request = async move {
             let result = tokio::select! { biased;
                 result = context.store.write(permit, &key, &write, &fields) => result,
@@ -359,38 +438,49 @@ impl LeaseDriver {
         true
     }
 
-    /// Stores how to release the lease if this process dies after this write has left. A release needs none: either it is
-    /// applied, or the last one still names what is in the record.
-    fn store_last_will(&self, write: &Write) {
-        let Some(file) = self.release_file.as_ref().filter(|_| write.kind != WriteKind::Release) else { return };
-        // As new as the version of the write.
+    /// Stores the release that another process can send if this one dies after `write` has left.
+    fn store_crash_release(&self, write: &Write) {
+        let Some(files) = &self.release_files else { return };
+        if write.kind == WriteKind::Release {
+            // Either this release is applied, or the stored one still accepts the version in the record.
+            return;
+        }
+
+        // The version of the write has never been used, so neither has this one.
         let version = Version::new(format!("{}-released", write.version.as_str()));
         if let Some(release) = self.holder.crash_release(version) {
-            file.store(&self.key, &release, self.record.fields());
+            files.store(&self.key, &release, self.record.fields());
         }
     }
 
-    fn read(&mut self) {
+    /// Queues the read by which the holder finds out which of its writes were applied.
+    fn queue_read(&mut self) {
         self.observer.on_event(LeaseEvent::ForcedRead);
         let sent = SentAt(self.context.clock.now());
         self.holder.begin_read();
+
         let urgency = self.urgency();
-        let (context, key) = (Arc::clone(&self.context), self.key.clone());
+        let context = Arc::clone(&self.context);
+        let key = self.key.clone();
         let request = async move { StoreResponse::Read(context.store.read(&key, Consistency::Strong, urgency).await) };
         self.in_flight.push(None, sent, request.boxed());
     }
 }
 
-/// What the answers of the store mean for the lease.
+/// What the responses of the store mean for the lease.
 impl LeaseDriver {
-    /// Gives an answer to the holder, and reports what it means.
-    fn on_answer(&mut self, sent: SentAt, answer: StoreResponse) {
+    /// Passes a response to the holder, and reports what it means.
+    fn on_response(&mut self, sent: SentAt, response: StoreResponse) {
         let now = self.context.clock.now();
         let jitter = self.context.random.jitter();
-        if let (Some(creating), StoreResponse::Write(write, _, Ok(_))) = (&mut self.creating, &answer) {
-            creating.on_response(&write.version, self.context.settings.timing.attempt_timeout(), now);
+
+        if let Some(creating_writes) = &mut self.creating_writes
+            && let StoreResponse::Write(write, _, Ok(_)) = &response
+        {
+            creating_writes.on_response(&write.version, self.context.settings.timing.attempt_timeout(), now);
         }
-        match answer {
+
+        match response {
             StoreResponse::Write(write, data, Ok(Written::Applied(record))) => {
                 self.record.applied(record.as_ref(), &data);
                 self.on_applied(&write, record.as_ref(), sent, now, jitter);
@@ -401,38 +491,48 @@ impl LeaseDriver {
             StoreResponse::Write(write, data, Err(error)) => self.on_failed(&write, &data, error, sent, now, jitter),
             StoreResponse::Read(Ok(found)) => {
                 self.observe(&found, sent, now);
-                self.hear(&found, |holder| holder.on_read(Some(&found.seen()), now, jitter));
+                self.tell_holder(&found, |holder| holder.on_read(Some(&found.seen()), now, jitter));
             }
             StoreResponse::Read(Err(error)) => {
                 self.holder.on_read(None, now, jitter);
-                // No renewal is sent without this read, so its error answers requested heartbeats.
+                // No renewal is sent without this read, so callers that wait for a heartbeat get the read's error.
                 self.last_renewal = Some((sent, Err(error.clone())));
                 self.report_failure(error, None);
             }
         }
-        let is_over = matches!(self.outcome(), Some(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone));
-        if let Some(file) = self.release_file.as_ref().filter(|_| is_over) {
-            file.clear();
+
+        if matches!(self.outcome(), Some(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)) {
+            self.clean_up_after_release();
         }
-        if let Some(creating) = self.creating.take_if(|_| is_over) {
-            sweep_after(&self.context, &self.key, *creating);
+    }
+
+    fn clean_up_after_release(&mut self) {
+        if let Some(files) = &self.release_files {
+            files.clear();
+        }
+        if let Some(creating_writes) = self.creating_writes.take() {
+            sweep_after(&self.context, &self.key, *creating_writes);
         }
     }
 
     fn on_applied(&mut self, write: &Write, record: Option<&StoredItem>, sent: SentAt, now: Moment, jitter: f64) {
-        self.found_version(&write.version);
+        self.on_version_seen(&write.version);
         self.observe_own_write(write, record.map(StoredItem::seen), sent, now);
         self.observer.on_event(LeaseEvent::StoreResponded { has_written: true });
-        // The margin of this renewal, taken before its answer extends the lease.
+
+        // The margin is what is left of the validity before this response extends the lease.
         let margin = self.holder.held_until().map_or(Duration::ZERO, |until| until.since(now));
         let jitter = match write.kind {
             WriteKind::Claim { .. } => {
-                let (heartbeat, held) = (self.holder.timing().heartbeat, self.context.held.count());
+                // The jitter of a claim sets the schedule of its heartbeats, which may join those of other leases.
+                let heartbeat = self.holder.timing().heartbeat;
+                let held = self.context.held.count();
                 self.context.heartbeat_groups.lock().jitter(sent.0, heartbeat, held).unwrap_or(jitter)
             }
             WriteKind::Renew | WriteKind::Release => jitter,
         };
         self.holder.on_response(&write.version, &Response::Applied, now, jitter);
+
         if write.kind == WriteKind::Renew {
             self.last_renewal = Some((sent, Ok(())));
             self.observer.on_event(LeaseEvent::Renewed { took: now.since(sent.0), margin });
@@ -441,29 +541,37 @@ impl LeaseDriver {
 
     fn on_refused(&mut self, write: &Write, found: &StoredItem, sent: SentAt, now: Moment, jitter: f64) {
         self.observe(found, sent, now);
-        let before = self.holder.phase();
-        self.hear(found, |holder| holder.on_response(&write.version, &Response::Refused(found.seen()), now, jitter));
-        let holds = matches!(self.holder.phase(), Phase::Holding | Phase::Draining);
-        if let StoredItem::Record(record) = found
-            && holds
-        {
-            // R4: an earlier write of this lease was applied and its answer lost, so the record is its own.
+        let phase_before = self.phase();
+        self.tell_holder(found, |holder| {
+            holder.on_response(&write.version, &Response::Refused(found.seen()), now, jitter)
+        });
+
+        let is_held = matches!(self.phase(), Phase::Holding | Phase::Draining);
+        if !is_held {
+            return;
+        }
+        if let StoredItem::Record(record) = found {
+            // R4: the lease is still held, so the record is its own: an earlier write was applied, and its response
+            // lost.
             self.record.observed(record);
         }
-        if !holds || before != self.holder.phase() {
+
+        if self.phase() != phase_before {
             return;
         }
         match found {
-            // R15: the request has refused the renewal, which is how this holder hears of it.
+            // R15: a request to step down has refused the renewal, so no response was lost.
             StoredItem::Record(record) if write.unless_asked && record.step_down_request().is_some() => {}
             _ => self.observer.on_event(LeaseEvent::Ambiguous { resolved: "applied" }),
         }
     }
 
-    /// Shows the holder what was found, and reports a request to step down that it hears then (R15).
-    fn hear(&mut self, found: &StoredItem, show: impl FnOnce(&mut Holder)) {
+    /// Runs `input`, which passes `found` to the holder. Reports a request to step down if the holder has just learned
+    /// of it that way (R15).
+    fn tell_holder(&mut self, found: &StoredItem, input: impl FnOnce(&mut Holder)) {
         let was_asked = self.holder.step_down_request().is_some();
-        show(&mut self.holder);
+        input(&mut self.holder);
+
         if let StoredItem::Record(record) = found
             && let Some(request) = record.step_down_request()
             && !was_asked
@@ -475,54 +583,65 @@ impl LeaseDriver {
 
     fn on_failed(&mut self, write: &Write, data: &SentData, error: Error, sent: SentAt, now: Moment, jitter: f64) {
         if error.kind() == ErrorKind::InvalidInput {
-            // Data that the table refuses must cost neither the lease nor its release: the table would refuse every
-            // further write too.
+            // The table would refuse every further write with this data too, which would cost the lease and its
+            // release.
             self.record.stop_sending(data);
         }
-        let misses = self.holder.misses();
+
+        let misses_before = self.holder.misses();
         if error.was_never_applied() {
             self.holder.on_rejection(&write.version, now, jitter);
         } else {
             self.holder.on_response(&write.version, &Response::Unknown, now, jitter);
         }
+
         if write.kind == WriteKind::Renew && error.kind() == ErrorKind::Throttled {
-            let (misses, heartbeat) = (self.holder.misses(), self.holder.timing().heartbeat);
+            let misses = self.holder.misses();
+            let heartbeat = self.holder.timing().heartbeat;
             self.context.heartbeat_priority.lock().throttled(self.rank, misses, heartbeat, now);
         }
-        // A write that was late has been reported already.
-        if self.holder.misses() > misses || error.kind() != ErrorKind::Unavailable {
-            self.report_failure(error, (write.kind == WriteKind::Renew).then_some(sent));
+
+        // A write that was late has been counted as a miss, and reported as `Unavailable`, at that time.
+        let is_new_miss = self.holder.misses() > misses_before;
+        if is_new_miss || error.kind() != ErrorKind::Unavailable {
+            let renewal_sent = if write.kind == WriteKind::Renew { Some(sent) } else { None };
+            self.report_failure(error, renewal_sent);
         } else {
             self.last_error = Some(error);
         }
     }
 
-    /// R5: a write without an answer for the operation timeout is a miss. So is one that is still `unsent` then.
+    /// R5: reports a write that has had no response for the operation timeout. `unsent` is the present time if the
+    /// write could not even be sent in that time.
     fn on_late_write(&mut self, unsent: Option<SentAt>) {
         let kind = match self.phase() {
             Phase::Claiming => WriteKind::Claim { fencing_token: self.holder.fencing_token() },
             Phase::Holding | Phase::Draining => WriteKind::Renew,
             Phase::Releasing | Phase::Refused | Phase::Lost(_) | Phase::Ended(_) => WriteKind::Release,
         };
+
         let store = &self.context.store;
         let error = if unsent.is_some() {
             store.no_permit_error()
         } else {
             store.no_response_error(kind, self.record.fields())
         };
-        let renewal = unsent.or(self.holder.last_late()).filter(|_| kind == WriteKind::Renew);
-        self.report_failure(error, renewal);
+
+        let renewal_sent = if kind == WriteKind::Renew { unsent.or(self.holder.last_late()) } else { None };
+        self.report_failure(error, renewal_sent);
     }
 
-    /// `renewal`: when it was sent, if the request was one.
-    fn report_failure(&mut self, error: Error, renewal: Option<SentAt>) {
+    /// Reports a failed request. If the request was a renewal, `renewal_sent` is when it was sent.
+    fn report_failure(&mut self, error: Error, renewal_sent: Option<SentAt>) {
         if error.kind() == ErrorKind::AccessDenied {
             // The next campaign probes until the permission is back.
             self.context.with_cached(&self.key, |cached| cached.known.may_claim = false);
         }
-        let request = if renewal.is_some() { FailedRequest::Heartbeat } else { FailedRequest::ClaimOrRelease };
+
+        let request = if renewal_sent.is_some() { FailedRequest::Heartbeat } else { FailedRequest::ClaimOrRelease };
         self.observer.on_event(LeaseEvent::Failed { error: &error, request });
-        if let Some(sent) = renewal {
+
+        if let Some(sent) = renewal_sent {
             self.last_renewal = Some((sent, Err(error.clone())));
         }
         self.last_error = Some(error);
@@ -533,42 +652,40 @@ impl LeaseDriver {
         if let StoredItem::Record(record) = found
             && !record.is_released()
         {
-            self.found_version(&record.observed().version);
+            self.on_version_seen(&record.observed().version);
         }
     }
 
-    /// Sealing waits until a write of its own is known to have been applied.
-    fn found_version(&mut self, version: &Version) {
+    /// Passes a version of the record to the sealing, which may be waiting for proof that a renewal was applied.
+    fn on_version_seen(&mut self, version: &Version) {
         if let Some(sealing) = &mut self.sealing {
             sealing.on_version_seen(version);
         }
     }
 
-    /// R12: a write of this client is an observation too. Renewals are left out: only followers need them.
+    /// R12: caches the record as an applied write has left it. Renewals are left out, because only followers need them.
     fn observe_own_write(&self, write: &Write, returned: Option<ReadResult>, sent: SentAt, now: Moment) {
         let fields = self.record.fields();
         let result = match write.kind {
             WriteKind::Renew => return,
-            WriteKind::Claim { fencing_token: token } => {
-                returned.unwrap_or_else(|| own_record(write, Some(token), false))
-            }
+            WriteKind::Claim { fencing_token } => returned.unwrap_or_else(|| own_record(write, Some(fencing_token))),
             WriteKind::Release if fields.delete_on_release => ReadResult::Absent,
-            WriteKind::Release => {
-                own_record(write, (fields.token_change == TokenChange::Set).then(|| self.holder.fencing_token()), true)
-            }
+            WriteKind::Release => own_record(write, self.written_fencing_token()),
         };
-        self.context.observe_write(&self.key, Use::of(fields.candidate.is_some()), result, sent, ReceivedAt(now));
+
+        let writer = Use::of(fields.candidate.is_some());
+        self.context.observe_write(&self.key, writer, result, sent, ReceivedAt(now));
     }
 }
 
-/// The record as this write has left it.
-fn own_record(write: &Write, token: Option<u64>, released: bool) -> ReadResult {
+/// The record as `write` has left it.
+fn own_record(write: &Write, fencing_token: Option<u64>) -> ReadResult {
     ReadResult::Record(ObservedRecord {
         version: write.version.clone(),
         lease: write.lease,
-        released,
+        released: write.kind == WriteKind::Release,
         writer: Writer::Ours,
-        fencing_token: token,
+        fencing_token,
         plan: write.plan,
         instructions: None,
     })
@@ -580,7 +697,7 @@ enum StoreResponse {
 }
 
 struct RequestInFlight {
-    /// Of a write; the one read has none.
+    /// The version that the write installs. `None` for a read.
     version: Option<Version>,
     sent: SentAt,
     request: BoxFuture<'static, StoreResponse>,
@@ -591,7 +708,6 @@ struct RequestInFlight {
 struct RequestsInFlight(SmallVec<[RequestInFlight; 2]>);
 
 impl RequestsInFlight {
-    /// `version`: of a write; `None` for the read.
     fn push(&mut self, version: Option<Version>, sent: SentAt, request: BoxFuture<'static, StoreResponse>) {
         self.0.push(RequestInFlight { version, sent, request });
     }
@@ -600,7 +716,7 @@ impl RequestsInFlight {
         self.0.is_empty()
     }
 
-    /// Drops the requests whose answers the holder no longer needs, and with them all further attempts.
+    /// Drops the requests whose responses the holder no longer needs, and with them all further attempts.
     fn drop_settled(&mut self, holder: &Holder) {
         self.0.retain(|flight| match &flight.version {
             // R7: no attempt renews a lease that has ended.
@@ -610,12 +726,13 @@ impl RequestsInFlight {
         });
     }
 
-    /// Waits for the first answer, with the time at which its request was sent. Cancel safe.
+    /// Polls all requests until one has a response, and returns it with the time of its send. Cancel safe.
     async fn next(&mut self) -> (SentAt, StoreResponse) {
         std::future::poll_fn(|context| {
             for index in 0..self.0.len() {
-                if let Poll::Ready(answer) = self.0[index].request.poll_unpin(context) {
-                    return Poll::Ready((self.0.remove(index).sent, answer));
+                if let Poll::Ready(response) = self.0[index].request.poll_unpin(context) {
+                    let finished = self.0.remove(index);
+                    return Poll::Ready((finished.sent, response));
                 }
             }
             Poll::Pending

@@ -1,4 +1,4 @@
-//! Hands a lease to its caller and drives it until its release is over. It executes what [`Term`] decides.
+//! Hands a lease to its caller, and executes the steps of its [`Term`] until the release is over.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::context::Context;
 use super::control::{
-    ControlReceiver, ControlRequest, ControlSender, HeartbeatFilter, HeartbeatWaiters, answer_all, control_channel,
+    ControlReceiver, ControlRequest, ControlSender, HeartbeatFilter, HeartbeatWaiters, control_channel, reply_to_all,
 };
 use super::driver::LeaseDriver;
 use super::event::{Acquired, LeaseEvent, LeaseObserver};
@@ -23,15 +23,27 @@ use crate::panics::catch_panic;
 use crate::protocol::{EndReason, LockRelease, Moment, Phase, ReleaseOutcome, SentAt, Term, TermStep, Work};
 use crate::store::{DataChange, Key};
 
+/// A lease that has been handed out.
 struct Hold<'a> {
     driver: Box<LeaseDriver>,
     term: Term,
     request: &'a AcquireRequest,
     state: Arc<LeaseState>,
-    /// A user may still act on a handle of this lock. (A leadership counts as work instead.)
+    /// Whether user code may still act on a handle of this lock. A leadership counts as work instead.
     handle_exists: bool,
     waiters: HeartbeatWaiters,
+    /// The release of a lock, once it has begun. The [`EndGuard`] owns it, so that it is ended even after a panic.
     release: &'a mut Option<Box<LockRelease>>,
+}
+
+/// Whose turn it is in [`Hold::drive`]. User code may send requests or drop work guards in a loop, which must delay no
+/// renewal (R10). So the driver gets a turn after each input from user code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// An input from user code is taken if there is one. Otherwise the driver runs.
+    User,
+    /// No input from user code is taken until the driver has been polled.
+    Driver,
 }
 
 /// A lease that has ended, and may still be released.
@@ -44,18 +56,21 @@ pub(super) enum Unreleased {
 pub(super) async fn hold(
     mut driver: Box<LeaseDriver>,
     request: &AcquireRequest,
-    answer: oneshot::Sender<AcquireResult>,
+    reply: oneshot::Sender<AcquireResult>,
 ) -> Option<Unreleased> {
-    let (until, token) = (driver.holder().held_until()?, driver.holder().fencing_token());
-    let state = Arc::new(LeaseState::new(driver.clock(), token, until));
+    let until = driver.holder().held_until()?;
+    let fencing_token = driver.holder().fencing_token();
+    let state = Arc::new(LeaseState::new(driver.clock(), fencing_token, until));
     state.publish(Some(until), driver.holder().hard_deadline());
     state.set_overdue_at(driver.holder().overdue_at());
+
     let context = Arc::clone(driver.context());
     let mut guard = EndGuard::new(&context, &request.key, &state, driver.observer());
     let (control, requests) = control_channel(driver.clock());
-    grant(&driver, request, &state, control, answer);
+    grant(&driver, request, &state, control, reply);
 
-    // Renewals that sealing needed answer no requested heartbeat: no user could request one before.
+    // A renewal that was sent while sealing is not the result of a requested heartbeat, because no user had the lock
+    // yet.
     driver.last_renewal = None;
     let mut hold = Hold {
         term: Term::new(request.term_policy(&context.settings), state.since()),
@@ -70,8 +85,9 @@ pub(super) async fn hold(
         hold.leave(EndReason::Resigned, None);
     }
     hold.drive(&context, &requests).await;
+
     let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Unknown);
-    hold.waiters.answer(Moment::NEVER, &Err(not_held()));
+    hold.waiters.fail_all(not_held());
     if outcome == ReleaseOutcome::Released && request.is_election() {
         context.with_cached(&request.key, |cached| {
             // Nothing was awaited since the response, so this is the version of the release.
@@ -79,61 +95,79 @@ pub(super) async fn hold(
             cached.seen = version.map(|version| SeenTerm::released(version, hold.driver.ended_term()));
         });
     }
+
     let driver = hold.driver;
     guard.disarm(outcome);
-    // The status is up to date before anyone who waits for the outcome is woken.
+    // The observer updates the status first, so that callers who wait for the outcome find the new status.
     driver.observer().on_event(LeaseEvent::Released { outcome });
     state.finish(outcome);
-    let on_drop = !request.is_election();
-    match (outcome, context.report(&request.key, outcome)) {
-        (ReleaseOutcome::Unknown, Some(reported_at)) => {
-            Some(Unreleased::Unconfirmed(UnconfirmedRelease { reported_at, driver }))
+
+    let releases_on_drop = !request.is_election();
+    let report_index = context.add_to_shutdown_report(&request.key, outcome);
+    match (outcome, report_index) {
+        (ReleaseOutcome::Unknown, Some(report_index)) => {
+            Some(Unreleased::Unconfirmed(UnconfirmedRelease { report_index, driver }))
         }
-        (ReleaseOutcome::Expired, None) => Some(Unreleased::Expired(LateRelease { driver, state, requests, on_drop })),
+        (ReleaseOutcome::Expired, None) => {
+            Some(Unreleased::Expired(LateRelease { driver, state, requests, releases_on_drop }))
+        }
         _ => None,
     }
 }
 
 impl Hold<'_> {
+    /// Waits for one input after the other, and executes the steps that follow from it, until the release is over.
     async fn drive(&mut self, context: &Context, requests: &ControlReceiver) {
         // R9: timers stand still in a suspend. The keeper reports clock jumps, so that deadlines take effect soon.
         let mut jumped = context.jumped.subscribe();
-        let (mut handles_gone, mut served_user) = (false, false);
-        // Made once: each new one would join and leave a list of waiters, several times for each heartbeat.
-        let (mut closing, mut given_up) =
-            (pin!(context.closing.cancelled().fuse()), pin!(self.request.given_up().fuse()));
+        // These two futures are made only once. New ones would join and leave a list of waiters several times per
+        // heartbeat.
+        let mut closing = pin!(context.closing.cancelled().fuse());
+        let mut given_up = pin!(self.request.given_up().fuse());
+        let mut are_handles_gone = false;
+        let mut turn = Turn::User;
+
         while self.driver.outcome().is_none() {
-            if served_user {
-                // R10: a user may send requests in a loop, which must delay no renewal. Other leases run now; this
-                // lease takes its next request only after its own driver has run.
+            if turn == Turn::Driver {
+                // R10: the tasks of other leases get a turn too.
                 tokio::task::yield_now().await;
             }
-            let (state, now) = (Arc::clone(&self.state), self.state.clock().now());
+
+            let state = Arc::clone(&self.state);
+            let now = state.clock().now();
             let wake_at = self.term.wake_at(self.driver.holder(), self.request.watchdog_fed(), now);
-            let (ending, draining) = (self.term.is_ending(), Term::is_draining(self.driver.holder()));
-            let awaits_release_change = self.release.as_deref().is_some_and(LockRelease::awaits_release_change);
-            let news = awaits_release_change.then(|| Box::pin(context.news(&self.request.key)));
+            let is_ending = self.term.is_ending();
+            let is_draining = Term::is_draining(self.driver.holder());
+            let release_changed = if self.release.as_deref().is_some_and(LockRelease::awaits_release_change) {
+                Some(Box::pin(context.release_changed(&self.request.key)))
+            } else {
+                None
+            };
+
             tokio::select! { biased;
-                Some(()) = OptionFuture::from(news) => {}
-                request = requests.next(self.accepted_heartbeats(now)), if !handles_gone && !served_user => {
-                    handles_gone = request.is_none();
-                    served_user = true;
+                Some(()) = OptionFuture::from(release_changed) => {}
+                request = requests.next(self.accepted_heartbeats(now)), if !are_handles_gone && turn == Turn::User => {
+                    are_handles_gone = request.is_none();
+                    turn = Turn::Driver;
                     self.serve(request, requests.given_up_at());
                 }
-                () = &mut closing, if !ending => self.leave(EndReason::ShutDown, None),
-                () = &mut given_up, if !ending => self.leave(EndReason::ShutDown, None),
+                () = &mut closing, if !is_ending => self.leave(EndReason::ShutDown, None),
+                () = &mut given_up, if !is_ending => self.leave(EndReason::ShutDown, None),
                 () = sleep_until(state.clock(), wake_at) => {}
                 _ = jumped.changed() => self.term.clock_jumped(),
-                () = state.work_ended(), if draining && !served_user => served_user = true,
-                () = self.driver.advance() => served_user = false,
-                () = std::future::ready(()), if served_user => served_user = false,
+                () = state.work_ended(), if is_draining && turn == Turn::User => turn = Turn::Driver,
+                () = self.driver.advance() => turn = Turn::User,
+                // The driver has just been polled and is waiting, so its turn is over.
+                () = std::future::ready(()), if turn == Turn::Driver => turn = Turn::User,
             }
-            self.act();
+
+            // R1: this publishes the deadline, which must happen between any two calls of `advance`.
+            self.step_term();
             self.step_release(context);
         }
     }
 
-    /// The release of a lock concerns the other callers of its client.
+    /// Begins or steps the [`LockRelease`], which may pass a lock on to the next caller of this client.
     fn step_release(&mut self, context: &Context) {
         let key = &self.request.key;
         if let Some(release) = &*self.release {
@@ -156,7 +190,7 @@ impl Hold<'_> {
         }
     }
 
-    /// `given_up_at`: when the user first requested an immediate end, if that is known.
+    /// Begins to end the lease. `given_up_at` is when the user first requested an immediate end, if that is known.
     fn leave(&mut self, reason: EndReason, given_up_at: Option<Moment>) {
         let now = self.state.clock().now();
         if self.driver.phase() == Phase::Holding && !self.request.is_election() {
@@ -171,24 +205,31 @@ impl Hold<'_> {
 
     /// Serves a user's request. `None` means that the last handle was dropped, which releases the lock.
     fn serve(&mut self, request: Option<ControlRequest>, given_up_at: Option<Moment>) {
-        self.handle_exists &= match request {
+        let keeps_handle = match request {
             Some(ControlRequest::Heartbeat(_)) => true,
             // A member of a group resigns through its handle. A user's lock is resigned by its key, without the handle.
             Some(ControlRequest::Resign(_)) => self.request.is_user_lock(),
             Some(ControlRequest::Release { .. }) | None => false,
         };
+        if !keeps_handle {
+            self.handle_exists = false;
+        }
+
         match request {
             None => self.leave(EndReason::Resigned, given_up_at),
             Some(ControlRequest::Resign(reason)) => self.leave(reason, given_up_at),
             Some(ControlRequest::Release { data, delete, .. }) => {
-                if self.driver.set_release(data, delete) {
+                let is_accepted = self.driver.set_release(data, delete);
+                if is_accepted {
                     self.state.set_release_changed();
                 }
                 self.leave(EndReason::Resigned, given_up_at);
             }
             Some(ControlRequest::Heartbeat(heartbeat)) => {
-                if !self.driver.change(heartbeat.data, heartbeat.lease) {
-                    return answer_all(heartbeat.waiters, &Err(not_held()));
+                let is_held = self.driver.change(heartbeat.data, heartbeat.lease);
+                if !is_held {
+                    reply_to_all(heartbeat.waiters, &Err(not_held()));
+                    return;
                 }
                 self.waiters.add(self.state.clock().now(), heartbeat.waiters);
                 self.term.request_heartbeat();
@@ -196,11 +237,12 @@ impl Hold<'_> {
         }
     }
 
-    /// Executes the acts of the term until it has none left.
-    fn act(&mut self) {
+    /// Publishes the lease and executes the steps of the term, until the term has to wait.
+    fn step_term(&mut self) {
         loop {
             let now = self.state.clock().now();
             self.driver.publish(&self.state, now);
+
             let work = Work {
                 in_progress: self.state.has_work(),
                 handle_exists: self.handle_exists,
@@ -208,29 +250,34 @@ impl Hold<'_> {
                 ran_short: self.state.ran_short(),
                 watchdog_fed: self.request.watchdog_fed(),
             };
-            let act = self.term.step(self.driver.holder(), work, now);
-            match act {
+            let step = self.term.step(self.driver.holder(), work, now);
+            match step {
                 TermStep::Wait => {}
                 TermStep::Cancel(reason) => self.cancel(reason),
                 TermStep::EndValidity => {
                     self.state.publish(None, None);
                     self.driver.record_end_of_drain();
-                    // No heartbeat follows, and the release may take as long as the lease.
-                    self.waiters.answer(Moment::NEVER, &Err(not_held()));
+                    // Callers must not wait for the release, which may take as long as the lease. No heartbeat follows.
+                    self.waiters.fail_all(not_held());
                 }
                 TermStep::LogAbort => {
                     self.state.publish(None, None);
                     self.driver.observer().on_event(LeaseEvent::Aborting);
                 }
-                // Nothing else stops code that blocks its thread. No destructor and no exit handler may delay it.
+                // Only an abort stops code that blocks its thread. Unlike an exit, it runs no handler that could delay
+                // it.
                 TermStep::Abort => std::process::abort(),
             }
-            // Only now: a waiter finds the new deadline, or the token cancelled.
-            if let Some((SentAt(sent), result)) = self.driver.last_renewal.take()
-                && self.waiters.on_result(sent, result)
-            {
+
+            // Callers get the result of their heartbeat only now, so that they find the new deadline, or the
+            // cancellation token fired.
+            let needs_heartbeat = match self.driver.last_renewal.take() {
+                Some((SentAt(sent), result)) => self.waiters.on_result(sent, result),
+                None => false,
+            };
+            if needs_heartbeat {
                 self.term.request_heartbeat();
-            } else if act == TermStep::Wait {
+            } else if step == TermStep::Wait {
                 return;
             }
         }
@@ -239,34 +286,39 @@ impl Hold<'_> {
     fn cancel(&mut self, reason: EndReason) {
         end(&self.state, &**self.driver.observer(), reason);
         self.driver.record_end(Some(reason));
+
         if reason == EndReason::Deadline {
             self.waiters.on_deadline();
         }
         if reason.is_forced() {
-            // No heartbeat follows, and the release may be waiting for work that waits for one.
-            self.waiters.answer(Moment::NEVER, &Err(not_held()));
+            // No heartbeat follows. Work that kept waiting for one would delay the release.
+            self.waiters.fail_all(not_held());
         }
     }
 }
 
-/// Reports the acquisition and answers the caller. If the caller has gone, this drops the handle and so releases the
-/// lease.
+/// Reports the acquisition, and sends the lease to the caller. If the caller has gone, this drops the handle and so
+/// releases the lease.
 fn grant(
     driver: &LeaseDriver,
     request: &AcquireRequest,
     state: &Arc<LeaseState>,
     control: ControlSender,
-    answer: oneshot::Sender<AcquireResult>,
+    reply: oneshot::Sender<AcquireResult>,
 ) {
-    let (context, key, control) = (driver.context(), &request.key, Arc::new(control));
-    let fenced = context.settings.fencing == FencingTokens::FenceRecord;
-    let acquired = Acquired {
-        state,
-        control: Arc::downgrade(&control),
-        fence_check: fenced.then(|| context.store.fence_check(key, state.fencing_token())),
-        acquired_at: driver.acquired_at(),
+    let context = driver.context();
+    let key = &request.key;
+    let control = Arc::new(control);
+
+    let fence_check = if context.settings.fencing == FencingTokens::FenceRecord {
+        Some(context.store.fence_check(key, state.fencing_token()))
+    } else {
+        None
     };
+    let acquired =
+        Acquired { state, control: Arc::downgrade(&control), fence_check, acquired_at: driver.acquired_at() };
     driver.observer().on_event(LeaseEvent::Acquired(&acquired));
+
     let lease = Arc::new(HeldLease {
         key: key.clone(),
         state: Arc::clone(state),
@@ -280,7 +332,9 @@ fn grant(
     #[cfg(feature = "test-util")]
     context.with_cached(key, |record| record.acquisitions = record.acquisitions.wrapping_add(1));
     context.wake_queue(key);
-    catch_panic(|| drop(answer.send(Ok(Some(lease)))));
+
+    // The caller's waker is user code, which may panic.
+    catch_panic(|| drop(reply.send(Ok(Some(lease)))));
 }
 
 /// Ends the lease if its task is dropped before the release is over: by a panic, or with its runtime.
@@ -289,8 +343,9 @@ struct EndGuard {
     key: Key,
     state: Arc<LeaseState>,
     observer: Arc<dyn LeaseObserver>,
-    /// Once the release of a lock has begun. Boxed: every held lock would reserve its size.
+    /// The release of a lock, once it has begun. Boxed, because otherwise every held lock would reserve its size.
     release: Option<Box<LockRelease>>,
+    /// `None` until the release is over.
     outcome: Option<ReleaseOutcome>,
 }
 
@@ -306,7 +361,7 @@ impl EndGuard {
         }
     }
 
-    /// The release is over: the task may end.
+    /// Notes that the release is over, so that dropping the guard reports no failure.
     fn disarm(&mut self, outcome: ReleaseOutcome) {
         self.outcome = Some(outcome);
     }
@@ -320,25 +375,29 @@ impl Drop for EndGuard {
             self.context.as_client(&self.key, |client| release.end(outcome, client));
         }
         self.context.wake_queue(&self.key);
+
         if self.outcome.is_none() {
             // R10: nothing renews this lease any more, so its user must stop.
-            let (reason, outcome) = (EndReason::KeeperFailed, ReleaseOutcome::Unknown);
-            end(&self.state, &*self.observer, reason);
+            end(&self.state, &*self.observer, EndReason::KeeperFailed);
+
+            let outcome = ReleaseOutcome::Unknown;
             self.observer.on_event(LeaseEvent::Released { outcome });
             self.state.finish(outcome);
         }
     }
 }
 
-/// Cancels the lease's token, and reports the end if it is the first one.
+/// Fires the lease's cancellation token, and reports the end if it is the first one. A second end follows if a drain is
+/// cut short.
 fn end(state: &Arc<LeaseState>, observer: &dyn LeaseObserver, reason: EndReason) {
-    let mut first = false;
+    let mut is_first_end = false;
     state.end(reason, || {
-        first = true;
+        is_first_end = true;
         observer.on_event(LeaseEvent::Ending { reason });
     });
-    // R10: nothing else learns of the end before the token is cancelled. A drain that is cut short was reported before.
-    if first {
+
+    // R10: observers publish the end at this event, so nobody learns of it before the cancellation token has fired.
+    if is_first_end {
         observer.on_event(LeaseEvent::Ended { state, reason });
     }
 }
@@ -348,52 +407,62 @@ pub(super) struct LateRelease {
     driver: Box<LeaseDriver>,
     state: Arc<LeaseState>,
     requests: ControlReceiver,
-    /// Whether dropping the last handle gives the lease up. A leadership is also dropped with work that did not stop.
-    on_drop: bool,
+    /// Whether dropping the last handle releases the lease. It does not for a leadership, which is also dropped while
+    /// work that did not stop in time is still running.
+    releases_on_drop: bool,
 }
 
 impl LateRelease {
-    /// Ends with the last handle, or with a shutdown.
+    /// Waits until the user gives the lease up, and then releases it. Returns without a release at a shutdown.
     pub(super) async fn when_given_up(mut self) {
         self.driver.detach();
         let closing = self.driver.context().closing.clone();
-        let (data, delete, late) = loop {
+
+        let (data, delete, reply) = loop {
             let request = tokio::select! { biased;
                 request = self.requests.next(HeartbeatFilter::All) => request,
                 () = closing.cancelled() => return,
             };
             match request {
                 Some(ControlRequest::Release { data, delete, late }) => break (data, delete, Some(late)),
-                Some(ControlRequest::Heartbeat(heartbeat)) => answer_all(heartbeat.waiters, &Err(not_held())),
+                Some(ControlRequest::Heartbeat(heartbeat)) => reply_to_all(heartbeat.waiters, &Err(not_held())),
                 Some(ControlRequest::Resign(_)) => {}
-                None if self.on_drop => break (DataChange::Keep, false, None),
+                None if self.releases_on_drop => break (DataChange::Keep, false, None),
                 None => return,
             }
-            // R10: requests in a loop delay no other lease.
+            // R10: a user who sends requests in a loop must not delay other leases.
             tokio::task::yield_now().await;
         };
+
         // I5: nothing is released while work runs.
         if !self.state.has_work() {
             self.driver.release_late(data, delete);
         }
         let is_released = self.driver.finish().await == ReleaseOutcome::Released;
-        // The caller may have gone, and its waker is user code.
-        catch_panic(|| _ = late.map(|late| late.send(is_released)));
+
+        if let Some(reply) = reply {
+            // The caller may have gone. Its waker is user code, which may panic.
+            catch_panic(|| _ = reply.send(is_released));
+        }
     }
 }
 
 /// A release that a shutdown could not confirm, and which the next shutdown retries.
 pub(super) struct UnconfirmedRelease {
-    /// Its index in the report of the shutdown.
-    reported_at: usize,
+    /// The index of this release in the report of the shutdown.
+    report_index: usize,
     driver: Box<LeaseDriver>,
 }
 
 impl UnconfirmedRelease {
-    /// Adds a claim that could not be taken back to the report, if the client is shut down.
+    /// If the release of a claim was not confirmed and the client is shut down, adds the claim to the report of the
+    /// shutdown, and returns that release.
     pub(super) fn of_claim(key: &Key, driver: Box<LeaseDriver>) -> Option<Self> {
-        let outcome = driver.outcome().filter(|outcome| *outcome == ReleaseOutcome::Unknown)?;
-        Some(Self { reported_at: driver.context().report(key, outcome)?, driver })
+        if driver.outcome() != Some(ReleaseOutcome::Unknown) {
+            return None;
+        }
+        let report_index = driver.context().add_to_shutdown_report(key, ReleaseOutcome::Unknown)?;
+        Some(Self { report_index, driver })
     }
 
     /// Tries again and corrects the report. Returns `self` if the release is still not confirmed.
@@ -401,7 +470,8 @@ impl UnconfirmedRelease {
         let now = self.driver.clock().now();
         self.driver.holder().release_again(now);
         let outcome = self.driver.finish().await;
-        self.driver.context().amend(self.reported_at, outcome);
-        (outcome == ReleaseOutcome::Unknown).then_some(self)
+
+        self.driver.context().amend_shutdown_report(self.report_index, outcome);
+        if outcome == ReleaseOutcome::Unknown { Some(self) } else { None }
     }
 }

@@ -42,7 +42,7 @@ const MAX_STALL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Keeper {
     commands: mpsc::UnboundedSender<Command>,
-    /// For places in the queue. A permit is returned when the keeper takes its command.
+    /// One permit for each place in the queue of commands. A permit is returned when the keeper takes its command.
     permits: Arc<Semaphore>,
     context: Arc<Context>,
 }
@@ -54,14 +54,16 @@ impl Keeper {
         prepare: impl FnOnce() -> BoxFuture<'static, Result<Ready, Error>> + Send + 'static,
     ) -> Result<Self, Error> {
         let (commands, received) = mpsc::unbounded_channel();
-        let (report, ready) = oneshot::channel();
-        let work = move || keep(prepare(), received, report);
+        let (report_start, started) = oneshot::channel();
+        let work = move || keep(prepare(), received, report_start);
+
         match runtime {
             KeeperRuntime::Thread => spawn_thread(work)?,
             #[cfg(feature = "test-util")]
             KeeperRuntime::CurrentRuntime => drop(tokio::spawn(work())),
         }
-        let context = ready.await.unwrap_or_else(|_| Err(keeper_ended()))?;
+
+        let context = started.await.unwrap_or_else(|_| Err(keeper_ended()))?;
         Ok(Self { commands, permits: Arc::new(Semaphore::new(MAX_QUEUED_COMMANDS)), context })
     }
 
@@ -84,7 +86,8 @@ impl Keeper {
         !self.commands.is_closed() && self.context.progressed_within(MAX_STALL)
     }
 
-    /// The error for a caller whose task ended without an answer: with the keeper, or by a panic of its own.
+    /// The error for a caller whose task has ended without a reply, because the keeper has ended or the task has
+    /// panicked.
     pub(crate) fn no_reply_error(&self) -> Error {
         if self.context.keeper_has_ended() {
             return keeper_ended();
@@ -101,32 +104,40 @@ impl Keeper {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (mut answer, result) = oneshot::channel();
+        let (mut reply, result) = oneshot::channel();
         let work = work(Arc::clone(&self.context));
         let call = async move {
             let done = tokio::select! { biased;
-                () = answer.closed() => return,
+                () = reply.closed() => return,
                 done = work => done,
             };
-            // The caller may have gone meanwhile.
-            catch_panic(|| drop(answer.send(done)));
+            // The caller may have gone meanwhile. Its waker is user code, which may panic.
+            catch_panic(|| drop(reply.send(done)));
         };
-        self.send(Command::Call(call.boxed(), self.permit().await?))?;
+
+        // The call is boxed first, so that a caller that waits for a permit holds only the box.
+        let call = call.boxed();
+        let permit = self.permit().await?;
+        self.send(Command::Call(call, permit))?;
         result.await.unwrap_or_else(|_| Err(self.no_reply_error()))
     }
 
-    /// Waits on the keeper's timer. Fails immediately once the keeper has ended, so a loop that ignored the error would spin.
+    /// Waits on the keeper's timer. Fails immediately once the keeper has ended, so a loop that ignored the error would
+    /// spin.
     pub(crate) async fn pause(&self, time: Duration) -> Result<(), Error> {
         self.call(move |_| async move { tokio::time::sleep(time).map(Ok).await }).await
     }
 
+    /// Ends all acquisitions, waits for their releases, and returns the outcome of each release.
     pub(crate) async fn shutdown(&self) -> Vec<(Key, ReleaseOutcome)> {
         self.context.closing.cancel();
-        let (done, report) = oneshot::channel();
-        if self.send(Command::Shutdown(done)).is_err() {
-            return self.context.reported();
+
+        let (reply, report) = oneshot::channel();
+        let is_sent = self.send(Command::Shutdown(reply)).is_ok();
+        if !is_sent {
+            return self.context.shutdown_report();
         }
-        report.await.unwrap_or_else(|_| self.context.reported())
+        report.await.unwrap_or_else(|_| self.context.shutdown_report())
     }
 }
 
@@ -140,12 +151,14 @@ where
 {
     let failed = |error| Error::new(ErrorKind::KeeperFailed, "the keeper could not be started").with_source(error);
     let (started, outcome) = std::sync::mpsc::sync_channel::<std::io::Result<()>>(1);
+
     std::thread::Builder::new()
         .name("dynamo-elector".into())
         .spawn(move || {
             // A subscriber is user code, and one that blocks would stall renewals. So trace events of the SDK are
             // dropped on this thread. The telemetry thread records those of this crate.
             let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::default());
+
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     let _ = started.send(Ok(()));
@@ -155,7 +168,8 @@ where
             }
         })
         .map_err(failed)?;
-    // Thread and runtime start in well under a millisecond; nothing here waits for the network.
+
+    // This blocks the caller, but thread and runtime start in well under a millisecond, without any use of the network.
     outcome.recv().unwrap_or(Ok(())).map_err(failed)
 }
 
@@ -163,9 +177,10 @@ where
 type Report = Vec<(Key, ReleaseOutcome)>;
 
 pub(crate) enum Command {
-    /// With its permit for the queue. Observers need none: there is one for each name that the application gave.
+    /// Starts an acquisition. Observers send this without a permit for the queue, because their number is bounded:
+    /// there is one for each election that the application has named.
     Acquire(Box<AcquireRequest>, oneshot::Sender<AcquireResult>, Option<OwnedSemaphorePermit>),
-    /// Anything else that sends requests: connections belong to the keeper.
+    /// Runs any other future that sends requests. It must run on the keeper, which owns the connections.
     Call(BoxFuture<'static, ()>, OwnedSemaphorePermit),
     Shutdown(oneshot::Sender<Report>),
     /// Ends the keeper at once, as a panic of its own would.
@@ -193,21 +208,28 @@ impl Drop for MarkEnded {
 async fn keep(
     prepare: BoxFuture<'static, Result<Ready, Error>>,
     mut commands: mpsc::UnboundedReceiver<Command>,
-    report: oneshot::Sender<Result<Arc<Context>, Error>>,
+    report_start: oneshot::Sender<Result<Arc<Context>, Error>>,
 ) {
     let ready = match prepare.await {
         Ok(ready) => ready,
-        Err(error) => return drop(report.send(Err(error))),
+        Err(error) => {
+            _ = report_start.send(Err(error));
+            return;
+        }
     };
+
     let context = ready.context;
-    if report.send(Ok(Arc::clone(&context))).is_err() {
+    let has_caller = report_start.send(Ok(Arc::clone(&context))).is_ok();
+    if !has_caller {
         return;
     }
+
     let mut monitors = JoinSet::new();
     monitors.spawn(monitor_clock(Arc::clone(&context)));
     monitors.spawn(ready.table_monitor);
+
     let mut tasks = Tasks::default();
-    // Declared last, and therefore dropped first.
+    // This guard is declared after `tasks`, so that it is dropped before them.
     let _ended = MarkEnded(Arc::clone(&context));
     tasks.run(&context, &mut commands).await;
     context.telemetry.report_requests();
@@ -231,36 +253,41 @@ struct Tasks {
     unconfirmed: Vec<UnconfirmedRelease>,
     /// Callers that wait for the report of a shutdown.
     shutdowns: Vec<oneshot::Sender<Report>>,
-    /// Apart from acquisitions: a status page that reads all the time delays no shutdown.
+    /// Calls have their own set, because a shutdown waits only for acquisitions. So a status page that reads all the
+    /// time delays no shutdown.
     calls: JoinSet<()>,
     acquisitions: JoinSet<Option<UnconfirmedRelease>>,
 }
 
 impl Tasks {
     async fn run(&mut self, context: &Arc<Context>, commands: &mut mpsc::UnboundedReceiver<Command>) {
-        let mut started_task = false;
+        let mut has_started_task = false;
         loop {
-            if std::mem::take(&mut started_task) {
+            if has_started_task {
+                has_started_task = false;
                 // All other tasks run between two commands: users that send commands in a loop must not delay a
                 // renewal, whose task must run several times.
                 tokio::task::yield_now().await;
                 self.drop_finished();
             }
+
+            // A shutdown is over once no acquisition is left.
             if self.acquisitions.is_empty() {
                 for caller in self.shutdowns.drain(..) {
                     // This wakes user code, whose panic must not end the keeper. The same applies to permits below.
-                    catch_panic(|| drop(caller.send(context.reported())));
+                    catch_panic(|| drop(caller.send(context.shutdown_report())));
                 }
             }
+
             tokio::select! { biased;
                 command = commands.recv() => match command {
-                    Some(Command::Acquire(request, answer, permit)) => {
-                        started_task = true;
+                    Some(Command::Acquire(request, reply, permit)) => {
+                        has_started_task = true;
                         catch_panic(|| drop(permit));
-                        self.acquisitions.spawn(acquire_and_report(Arc::clone(context), request, answer));
+                        self.acquisitions.spawn(acquire_and_report(Arc::clone(context), request, reply));
                     }
                     Some(Command::Call(call, permit)) => {
-                        started_task = true;
+                        has_started_task = true;
                         catch_panic(|| drop(permit));
                         self.calls.spawn(call);
                     }
@@ -282,6 +309,7 @@ impl Tasks {
                 }
             }
         }
+
         // The last handle was dropped, so every lease is being released.
         while let Some(done) = self.acquisitions.join_next().await {
             result_of(done);
@@ -298,21 +326,30 @@ impl Tasks {
     }
 }
 
-/// The result of a task, unless it panicked. The value that it panicked with may panic again when it is dropped, which
-/// must not happen here.
+/// The result of a task, or `None` if it panicked or was cancelled.
 fn result_of<T>(done: Result<T, JoinError>) -> Option<T> {
-    done.map_err(|error| error.try_into_panic().map(panic_message)).ok()
+    match done {
+        Ok(result) => Some(result),
+        Err(error) => {
+            if let Ok(payload) = error.try_into_panic() {
+                // Dropping the payload may panic again, which would end the keeper. `panic_message` disposes of it
+                // safely.
+                drop(panic_message(payload));
+            }
+            None
+        }
+    }
 }
 
 /// Reports to the observer if the task is dropped before it has finished.
 struct ReportFailure {
     observer: Arc<dyn LeaseObserver>,
-    finished: bool,
+    is_finished: bool,
 }
 
 impl Drop for ReportFailure {
     fn drop(&mut self) {
-        if !self.finished {
+        if !self.is_finished {
             self.observer.on_event(LeaseEvent::TaskFailed);
         }
     }
@@ -321,11 +358,11 @@ impl Drop for ReportFailure {
 async fn acquire_and_report(
     context: Arc<Context>,
     request: Box<AcquireRequest>,
-    answer: oneshot::Sender<AcquireResult>,
+    reply: oneshot::Sender<AcquireResult>,
 ) -> Option<UnconfirmedRelease> {
-    let mut guard = ReportFailure { observer: Arc::clone(&request.observer), finished: false };
-    let unconfirmed = acquire(context, request, answer).await;
-    guard.finished = true;
+    let mut guard = ReportFailure { observer: Arc::clone(&request.observer), is_finished: false };
+    let unconfirmed = acquire(context, request, reply).await;
+    guard.is_finished = true;
     unconfirmed
 }
 
@@ -389,7 +426,7 @@ mod tests {
         assert!(locks.acquire("job").await.unwrap().is_valid());
     }
 
-    /// Callers and observers of that task get an error that does not blame the keeper.
+    /// If the task of a campaign panics, its caller gets an error that does not blame the keeper.
     #[tokio::test(start_paused = true)]
     async fn panicking_campaign_does_not_fail_keeper() {
         let locks = client().await;

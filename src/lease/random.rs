@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::Version;
 
-/// The operating system provides every value. A generator in this process could be cloned with it, by a VM snapshot or
-/// a fork, and two holders would then write the same versions.
+/// A source of randomness that asks the operating system for every value. A generator in this process could be cloned
+/// with the process, by a VM snapshot or a fork, and two holders would then write the same versions.
 #[derive(Debug)]
 pub(crate) enum Random {
     System,
@@ -24,7 +24,8 @@ impl Random {
         Some(Version::new(uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()))
     }
 
-    /// The same for a write of a lease: a UUID of version 7, which has the milliseconds of `wall` and 74 random bits.
+    /// Like [`version`](Self::version), for a write of a lease: a UUID of version 7, which has the milliseconds of
+    /// `wall` and 74 random bits.
     pub(crate) fn version_at(&self, wall: Duration) -> Option<Version> {
         let [_, _, _, _, _, _, random @ ..] = self.bytes()?;
         let millis = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
@@ -36,7 +37,7 @@ impl Random {
         self.bytes().map(|[a, b, c, d, ..]| format!("{a:02x}{b:02x}{c:02x}{d:02x}"))
     }
 
-    /// A number in `0.0..1.0` that scatters retries; `0.5` without randomness.
+    /// A number in `0.0..1.0` that spreads retries over time. It is `0.5` if there is no randomness.
     pub(crate) fn jitter(&self) -> f64 {
         self.bytes().map_or(0.5, |[a, b, ..]| f64::from(u16::from_be_bytes([a, b])) / 65_536.0)
     }
@@ -54,11 +55,13 @@ impl Random {
         match self {
             Self::System => {
                 let mut bytes = [0; 16];
-                getrandom::fill(&mut bytes).ok().map(|()| bytes)
+                getrandom::fill(&mut bytes).ok()?;
+                Some(bytes)
             }
             #[cfg(feature = "test-util")]
             Self::Seeded(state) => {
-                let (high, low) = (split_mix(state), split_mix(state));
+                let high = split_mix(state);
+                let low = split_mix(state);
                 Some(((u128::from(high) << 64) | u128::from(low)).to_be_bytes())
             }
         }

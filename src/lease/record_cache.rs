@@ -12,11 +12,12 @@ use crate::error::{Error, Occupant};
 use crate::protocol::{Absence, KnownKey, Moment, SentAt, Verdict, Version};
 use crate::store::{Key, LeaseFormat, LockRecord, PastTerm, Use};
 
-/// How many records a client caches by default that no acquisition follows. An evicted record costs a read. If its
-/// holder is dead, the full lease must be waited out again, as by a process that has just started.
+/// The default capacity of the cache. An evicted record costs a read. If its holder is dead, the client must also wait
+/// out the full lease again, like a process that has just started.
 pub(crate) const DEFAULT_CACHED_RECORDS: usize = 16_384;
 
-/// The records that a client has read, up to `capacity`. The lock is held only while one is accessed.
+/// The records that a client has read. Beyond `capacity`, it evicts records that no acquisition follows. The mutex is
+/// held only while one record is accessed.
 #[derive(Debug)]
 pub(crate) struct RecordCache {
     records: Mutex<Records>,
@@ -24,7 +25,7 @@ pub(crate) struct RecordCache {
     clock: Clock,
 }
 
-/// Boxed, because the nodes of the tree are half empty.
+/// The records are boxed, because the nodes of the tree are half empty, and each empty slot has the size of a value.
 type Records = BTreeMap<Key, Box<CachedRecord>>;
 
 /// What this client knows about one key, across acquisitions (R12).
@@ -33,17 +34,18 @@ pub(crate) struct CachedRecord {
     pub(crate) known: KnownKey<Error>,
     /// How the record writes durations; this client writes them back in the same format.
     pub(crate) format: Option<LeaseFormat>,
-    /// An election of another name keeps its schedule or history under this key.
+    /// Whether an election of another name keeps its schedule or history under this key.
     pub(super) is_side_record: bool,
-    /// The record has additional attributes.
+    /// Whether the record has additional attributes.
     pub(super) has_attributes: bool,
-    /// Whose claim may have to move the data of a lock, and so must read the latest version itself.
+    /// The kinds of claims that may have to move a lock's data in the record. The cache does not keep that data, so
+    /// such a claim must read the latest version itself.
     pub(super) movers: Movers,
     /// The last term in the record, for the history of its election.
     pub(super) seen: Option<Box<SeenTerm>>,
-    /// For those who wait for a release of this client.
-    pub(super) news: Option<Arc<Notify>>,
-    /// The acquisitions that follow the record.
+    /// Notified when a release of this key by this client changes. `None` until a task waits for that.
+    pub(super) release_changed: Option<Arc<Notify>>,
+    /// How many acquisitions follow the record. It is not evicted while there are any.
     pub(super) followers: usize,
     /// How often this client has acquired the key, for scripted elections. The count wraps around.
     #[cfg(feature = "test-util")]
@@ -53,7 +55,8 @@ pub(crate) struct CachedRecord {
     clock_set_back: u64,
 }
 
-/// A set of uses.
+/// Whether a claim for a lock, and whether a claim for an election, may have to move a lock's data. See
+/// [`LockRecord::data_to_move`].
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Movers {
     lock: bool,
@@ -66,8 +69,10 @@ impl Movers {
         Self { lock: mover == Some(Use::Lock), election: mover == Some(Use::Election) }
     }
 
-    /// A write of this client may leave data for the other use that no read has shown. What was left for its own use may
-    /// still be there, since a release can take back a claim that was never applied.
+    /// Notes a write of this client, which may leave data that a claim for the other use must move.
+    ///
+    /// The flag of the writer's own use stays as it is. That data may still be unmoved, because the write may be a
+    /// release that takes back a claim which was never applied.
     pub(super) fn after_write(&mut self, writer: Use) {
         match writer {
             Use::Lock => self.election = true,
@@ -104,54 +109,65 @@ impl RecordCache {
                 records.entry(key.clone()).or_default()
             }
         };
-        // In this order: this reading of the clock notices that it went back.
+
+        // The time is read first, because it is `now` that notices that the clock has gone back.
         cached.last_used = self.clock.now();
         let set_back = self.clock.total_set_back();
-        if set_back != std::mem::replace(&mut cached.clock_set_back, set_back) {
+        if set_back != cached.clock_set_back {
+            // R9: the elapsed time is unknown, so the wait for the holder's lease begins again.
+            cached.clock_set_back = set_back;
             cached.known.observation.restart_wait(cached.last_used);
         }
+
         read(cached)
     }
 
-    /// The same without caching a new record.
+    /// Runs `read` on the cached record of `key`. Returns `None`, and caches nothing, if there is no such record.
     pub(super) fn peek<T>(&self, key: &Key, read: impl FnOnce(&CachedRecord) -> T) -> Option<T> {
         self.records().get(key).map(|cached| read(cached))
     }
 }
 
-/// A lock that was tried for within this time, or within ten leases, is likely to be tried for again.
+/// If a caller has tried to acquire a lock within this time, or within ten leases, it is likely to try again.
 const RETRY_WINDOW: Duration = Duration::from_secs(600);
 
 /// Evicts half of the records that no acquisition follows.
 ///
-/// Locks that are free, or are no longer tried for, go first, least recently used first: evicting them costs only a
-/// read. Then go held locks, those with the latest expiry first. So a client that occasionally tries for a dead lock
-/// takes it over in the end, however many other records it reads meanwhile (R12).
+/// Locks that are free, or that no caller has tried recently, go first, least recently used first, because evicting
+/// them costs only a read. Held locks go next, those with the latest expiry first. So a client that occasionally tries
+/// to acquire a dead holder's lock takes it over in the end, however many other records it reads meanwhile (R12).
 fn evict(all: &mut Records, now: Moment) {
     let idle = all.iter().filter(|(_, cached)| cached.followers == 0);
     let mut idle: Vec<_> = idle.map(|(key, cached)| (cached.eviction_order(now), key.clone())).collect();
     idle.sort_unstable_by_key(|(order, _)| *order);
+
     for (_, key) in idle.iter().take(idle.len().div_ceil(2)) {
         all.remove(key);
     }
 }
 
-/// The smallest one is evicted first.
+/// The rank of a record in an eviction. The record with the smallest rank is evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionOrder {
-    /// Free, or no longer tried for; with the time of its last use.
+    /// The lock is free, or no caller has tried it recently. The value is the time of its last use.
     Idle(Moment),
-    /// Held and tried for; with the time at which the lease expires.
-    Expected(std::cmp::Reverse<Moment>),
+    /// The lock is held, and a caller is likely to try it again. The value is when its lease expires.
+    AwaitsExpiry(std::cmp::Reverse<Moment>),
 }
 
 impl CachedRecord {
-    /// What keeps a caller from the lock. `is_own`: this client has an acquisition whose release is not over.
+    /// Who keeps a caller from getting the lock. `is_own` says whether this client has an acquisition of it whose
+    /// release is not over.
     pub(super) fn occupant(&self, is_own: bool, fencing: FencingTokens, now: Moment) -> Occupant {
+        if self.known.observation.is_paused() {
+            return Occupant::Pause;
+        }
+        if is_own {
+            return Occupant::ThisClient;
+        }
+
         let absence = if fencing == FencingTokens::Disabled { Absence::Free } else { Absence::WaitsOutLease };
         match self.known.observation.verdict(now, absence) {
-            _ if self.known.observation.is_paused() => Occupant::Pause,
-            _ if is_own => Occupant::ThisClient,
             Verdict::Free { .. } => Occupant::Nobody,
             Verdict::Unknown | Verdict::HeldUntil(_) | Verdict::Paused | Verdict::Blocked(_) => Occupant::OtherClient,
         }
@@ -159,16 +175,19 @@ impl CachedRecord {
 
     /// The owner name in the record, unless it was released.
     pub(super) fn holder(&self) -> Option<String> {
-        let seen = self.seen.as_deref().filter(|_| self.known.observation.held_until().is_some())?;
-        seen.term.as_ref().map(|term| term.owner.clone())
+        let is_held = self.known.observation.held_until().is_some();
+        if !is_held {
+            return None;
+        }
+        let term = self.seen.as_ref()?.term.as_ref()?;
+        Some(term.owner.clone())
     }
 
     fn eviction_order(&self, now: Moment) -> EvictionOrder {
         let lease = self.known.observation.wait().unwrap_or_default();
+        let was_tried_recently = now.since(self.last_used) < RETRY_WINDOW.max(lease.saturating_mul(10));
         match self.known.observation.held_until() {
-            Some(until) if now.since(self.last_used) < RETRY_WINDOW.max(lease.saturating_mul(10)) => {
-                EvictionOrder::Expected(std::cmp::Reverse(until))
-            }
+            Some(until) if was_tried_recently => EvictionOrder::AwaitsExpiry(std::cmp::Reverse(until)),
             Some(_) | None => EvictionOrder::Idle(self.last_used),
         }
     }
@@ -204,9 +223,11 @@ impl SeenTerm {
         }
 
         let mut term = PastTerm::of(record);
-        if let (Some(term), Some(known)) = (&mut term, known.as_deref())
-            && let Some(before) = &known.term
-            && (&term.owner, &term.acquired_at) == (&before.owner, &before.acquired_at)
+        if let Some(term) = &mut term
+            && let Some(known) = known.as_deref()
+            && let Some(previous) = &known.term
+            && term.owner == previous.owner
+            && term.acquired_at == previous.acquired_at
         {
             // The holder was alive when it sent its last heartbeat. That may have been long before this read, because
             // an outage can delay the heartbeat or hide it.
@@ -222,14 +243,14 @@ impl SeenTerm {
         *known = Some(Box::new(Self { version, is_released: record.is_released(), term, last_read: sent.0 }));
     }
 
-    /// A term of this client, whose release has left this version.
+    /// A term of this client that has ended with a release. `version` is the version that the release has written.
     pub(super) fn released(version: Version, term: Option<PastTerm>) -> Box<Self> {
         Box::new(Self { version, is_released: true, term, last_read: Moment::default() })
     }
 
     /// The term that ends with a claim on this version.
     pub(super) fn replaced_by_claim_on(&self, version: &Version) -> Option<PastTerm> {
-        self.term.clone().filter(|_| self.version == *version)
+        if self.version == *version { self.term.clone() } else { None }
     }
 }
 
@@ -255,7 +276,7 @@ mod tests {
         assert_eq!(busy.len(), 10);
     }
 
-    /// A client tries for a dead lock occasionally, and reads more records in between than the cache can hold.
+    /// A client occasionally tries a dead holder's lock, and reads more records in between than the cache can hold.
     #[test]
     fn observation_of_expired_lock_is_not_evicted_early() {
         let second = |n: u64| Moment::from_nanos(n * 1_000_000_000);
@@ -279,7 +300,7 @@ mod tests {
                 all.insert(Key::new(format!("k{n}")), held(second(2), released));
             }
             assert!(all.len() <= DEFAULT_CACHED_RECORDS && all.contains_key(&dead), "released: {released}");
-            // No client has tried for it for longer than the retry window.
+            // The dead holder's lock has not been tried for longer than the retry window.
             evict(&mut all, second(700));
             assert!(!all.contains_key(&dead));
         }

@@ -22,51 +22,59 @@ use crate::wake::WakerSet;
 #[derive(Debug)]
 pub(crate) struct LeaseState {
     clock: Clock,
-    /// By how much the clock had gone back in total at the begin. If it goes back further, the lease is over (R9).
+    /// By how much the clock had gone back in total when the lease began. If it goes back further, the lease is over
+    /// (R9).
     clock_set_back: u64,
-    /// One atomic number. A deadline that has passed is never revived (R8).
+    /// Until when the lease is valid. Once ended, it is never revived (R8).
     deadline: Deadline,
+    /// The last moment at which work may run after a forced end (R7).
     hard_deadline: AtomicU64,
-    /// When the token was cancelled; 0 before. This module reads this number, and never the token itself.
+    /// When the cancellation token was fired; 0 before. This module reads this number instead of the [`UserToken`].
     cancelled_at: AtomicU64,
-    /// The parent of every token that users get.
+    /// The parent of the cancellation tokens that users get.
     user_token: UserToken,
-    /// The same for work that begins during the drain. It is cancelled when validity ends.
+    /// The parent of the cancellation tokens for work that begins during the drain. It fires when validity ends.
     drain_token: OnceLock<UserToken>,
+    /// Whether the last heartbeat was a miss (R5).
     at_risk: AtomicBool,
-    /// Before this no heartbeat is missing; 0 if none is sent without a request.
+    /// The earliest moment at which the next heartbeat can count as late; 0 if the lease is renewed only on demand.
     overdue_at: AtomicU64,
-    /// Until when the user of a lock was told that it lasts; 0 if never.
+    /// Until when the lock has been [promised](Self::promise) to its user; 0 if never.
     ensured_until: AtomicU64,
-    /// The last deadline that was too near for a check because heartbeats were missing; 0 if there is none.
+    /// The latest deadline that was too near for a [check](Self::check) because heartbeats were missing. It is 0 if
+    /// there is none, or if a renewal has been published since.
     short_of: AtomicU64,
-    /// A release that a user requested with changes of the record was written with them.
+    /// Whether the release carries the changes of the record that a user has requested with it.
     release_changed: AtomicBool,
-    /// The user of a lock has given it up before the keeper noticed a loss. The lock may have expired all the same.
+    /// Whether the user of a lock gave it up before the keeper noticed a loss. The lock may have expired all the same.
     given_up: AtomicBool,
-    /// How often a shorter lease has moved the deadline forward.
+    /// How often a shorter lease has moved the deadline earlier.
     lowered: AtomicU64,
     reason: OnceLock<EndReason>,
     work_guards: AtomicUsize,
     work_ended_notify: Notify,
+    /// The outcome of the release, and when the release was over.
     finished: OnceLock<(ReleaseOutcome, Moment)>,
-    /// Users who wait for any of this. The keeper never waits here.
+    /// The tasks of users that wait for a change of this state. The keeper never waits here.
     waiting: WakerSet,
+    /// When the lease was handed out.
     since: Moment,
+    /// The fencing token. The names of these fields appear in the `Debug` output of public types.
     token: u64,
 }
 
 /// Why a lease does not last as long as its user has asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shortfall {
-    /// It is ending, or will end soon unless a heartbeat succeeds. Work must stop.
+    /// The lease is ending, or will end soon unless a heartbeat succeeds. Work must stop.
     Ending,
-    /// Even while heartbeats succeed, no more than this is certain. Work that fails with this has failed.
+    /// The lease is healthy but too short: even while heartbeats succeed, only this much time is certain. Work that
+    /// returns this error counts as failed, and not as stopped.
     OnlyCertainFor(Duration),
 }
 
 impl Shortfall {
-    /// The error of a check for `duration`. `what` names the lease, and `ended` makes the error of one that is ending.
+    /// The error of a check for `duration`. `what` names the lease, and `ended` makes the error for [`Self::Ending`].
     pub(crate) fn error(self, what: impl Display, duration: Duration, ended: impl FnOnce() -> Error) -> Error {
         let Self::OnlyCertainFor(certain) = self else { return ended() };
         let message = format!(
@@ -77,8 +85,8 @@ impl Shortfall {
     }
 }
 
-/// A token whose children users hold. It holds a lock while their wakers run, and a waker that panics leaves it
-/// unusable. So the keeper never reads it, and catches panics when it is cancelled or dropped.
+/// A cancellation token whose children users hold. It holds a mutex while their wakers run, and a waker that panics
+/// leaves it unusable. So the keeper never reads it, and catches panics when it is cancelled or dropped.
 #[derive(Debug)]
 struct UserToken(CancellationToken);
 
@@ -90,13 +98,13 @@ impl UserToken {
 
 impl Drop for UserToken {
     fn drop(&mut self) {
-        let token = std::mem::take(&mut self.0);
-        catch_panic(|| drop(token));
+        let cancellation = std::mem::take(&mut self.0);
+        catch_panic(|| drop(cancellation));
     }
 }
 
 impl LeaseState {
-    pub(crate) fn new(clock: Clock, token: u64, held_until: Moment) -> Self {
+    pub(crate) fn new(clock: Clock, fencing_token: u64, held_until: Moment) -> Self {
         Self {
             clock,
             clock_set_back: clock.total_set_back(),
@@ -118,7 +126,7 @@ impl LeaseState {
             finished: OnceLock::new(),
             waiting: WakerSet::default(),
             since: clock.now(),
-            token,
+            token: fencing_token,
         }
     }
 
@@ -142,7 +150,8 @@ impl LeaseState {
         !self.is_cancelled() && remaining >= duration && !remaining.is_zero()
     }
 
-    /// As [`lasts`](Self::lasts), for users. Remembers a failure that missing heartbeats have caused.
+    /// Like [`lasts`](Self::lasts), but says why the lease does not last. If missing heartbeats are the cause, the
+    /// lease has [run short](Self::ran_short) until the next renewal.
     pub(crate) fn check(&self, duration: Duration) -> Result<(), Shortfall> {
         // A renewal may be published at any time, so the deadline is read once. The keeper moves the deadline first and
         // `overdue_at` second. Reading them in the opposite order never makes the lease seem less certain than it is.
@@ -155,40 +164,49 @@ impl LeaseState {
             return Ok(());
         }
 
+        // While heartbeats are on time, at least this much of the lease always remains.
         let certain = match overdue_at {
             0 => remaining,
             overdue_at => until.since(Moment::from_nanos(overdue_at)),
         };
-        let is_short = remaining.is_zero() || (remaining < duration && duration <= certain);
-        if is_short {
+        let are_heartbeats_missing = remaining.is_zero() || (remaining < duration && duration <= certain);
+        if are_heartbeats_missing {
             self.short_of.fetch_max(until.nanos(), Ordering::AcqRel);
+            return Err(Shortfall::Ending);
         }
-        Err(if is_short || self.is_cancelled() { Shortfall::Ending } else { Shortfall::OnlyCertainFor(certain) })
+
+        if self.is_cancelled() { Err(Shortfall::Ending) } else { Err(Shortfall::OnlyCertainFor(certain)) }
     }
 
-    /// As [`check`](Self::check), and a voluntary end then keeps the lock for that time while it has a handle (R7).
+    /// Like [`check`](Self::check), but also promises the lock for `duration`. After a voluntary end, the release waits
+    /// for that time as long as the lock has a handle (R7).
     pub(crate) fn promise(&self, duration: Duration) -> Result<(), Shortfall> {
-        // Work may call this at each step, so the usual case reads the clock once.
+        // Work may call this very often, so the usual case reads the clock only once.
         if let Some(now) = self.clock.glance(self.clock_set_back) {
-            let (promised, deadline) = (now.after(duration), self.deadline.until());
+            let promised = now.after(duration);
+            let deadline = self.deadline.until();
             if now < deadline && promised <= deadline && !self.is_cancelled() {
                 return self.keep_until(promised);
             }
         }
+
         self.check(duration)?;
         self.keep_until(self.clock.now().after(duration))
     }
 
-    /// A [promise](Self::promise) that the caller has checked.
+    /// Records a [promise](Self::promise). The caller has checked that the lease is valid until `until`.
     pub(crate) fn keep_until(&self, until: Moment) -> Result<(), Shortfall> {
         self.ensured_until.fetch_max(until.nanos(), Ordering::AcqRel);
-        // I5: the keeper cancels the token, and then reads the promise. So it sees the promise, or this sees the end.
+        // I5: the keeper first fires the cancellation token, and then reads the promise. So either the keeper sees this
+        // promise, or the next line sees the cancellation.
         if self.is_cancelled() { Err(Shortfall::Ending) } else { Ok(()) }
     }
 
     pub(super) fn ensured_until(&self) -> Option<Moment> {
-        // A write and no load: a promise that follows it then sees all that the keeper has done before.
-        Some(self.ensured_until.fetch_max(0, Ordering::AcqRel)).filter(|until| *until > 0).map(Moment::from_nanos)
+        // This is a read-modify-write instead of a load, so that a later `keep_until` sees all that the keeper has done
+        // before, including the cancellation.
+        let nanos = self.ensured_until.fetch_max(0, Ordering::AcqRel);
+        moment_unless_zero(nanos)
     }
 
     /// Whether a check has failed because heartbeats are missing, and none has succeeded since.
@@ -200,10 +218,11 @@ impl LeaseState {
     /// Waits while the lease [runs short](Self::ran_short).
     #[cfg(feature = "schedule")]
     pub(crate) async fn renewed(&self) {
-        self.waiting.until(|| (!self.ran_short()).then_some(())).await;
+        self.wait_until(|| !self.ran_short()).await;
     }
 
-    /// Whether work that passes a failed check up has stopped as it should.
+    /// Whether the lease is ending or has run short, so that a `NotHeld` error from the work is a correct stop, and no
+    /// failure.
     pub(crate) fn must_stop(&self) -> bool {
         !self.lasts(Duration::ZERO) || self.ran_short()
     }
@@ -216,55 +235,70 @@ impl LeaseState {
         self.reason().map_or(no_reason, EndReason::as_str)
     }
 
-    /// Runs `work` until it ends, or drops it when the token is cancelled. The lease is not released before (I5).
+    /// Runs `work` until it ends, or drops it when the cancellation token fires. The release waits for either (I5).
     pub(crate) async fn guard<F: Future>(self: &Arc<Self>, work: F) -> Option<F::Output> {
         let _guard = WorkGuard::new(self);
         self.guard_until(self.cancelled(), || self.is_valid(), work).await
     }
 
-    /// Runs `work` while it [`may_step`](Self::poll_while), and drops it when `cancelled` completes.
+    /// [Polls](Self::poll_while) `work` while `may_poll` allows it, and drops it when `cancelled` completes.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
     pub(crate) async fn guard_until<F: Future>(
         &self,
         cancelled: impl Future<Output = ()>,
-        may_step: impl Fn() -> bool,
+        may_poll: impl Fn() -> bool,
         work: F,
     ) -> Option<F::Output> {
         let work = pin!(work);
         tokio::select! { biased;
             () = cancelled => None,
-            output = self.poll_while(may_step, work) => Some(output),
+            output = self.poll_while(may_poll, work) => Some(output),
         }
     }
 
-    /// R9: polls `work` only if `may_step` says so right before, by the clock. All work under a lease is polled here.
+    /// R9: polls `work` only if `may_poll`, which reads the clock, allows it right before. All work under a lease is
+    /// polled here.
     ///
     /// After a pause of the process, the timers and sockets of the work may wake it before the keeper has noticed the
-    /// deadline and fired the token. The work then stands still until its caller drops it. It is not dropped here, because
-    /// the lease may turn out to have been renewed in time (R8).
+    /// deadline and fired the cancellation token. The work then stands still until its caller drops it. It is not
+    /// dropped here, because the lease may turn out to have been renewed in time (R8).
     ///
     /// The work is pinned by the caller, so that this future does not hold a second copy of it.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
-    pub(crate) async fn poll_while<F: Future>(&self, may_step: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
+    pub(crate) async fn poll_while<F: Future>(&self, may_poll: impl Fn() -> bool, mut work: Pin<&mut F>) -> F::Output {
         loop {
-            let stepped =
-                poll_fn(|context| if may_step() { work.as_mut().poll(context).map(Some) } else { Poll::Ready(None) });
-            if let Some(output) = stepped.await {
+            let output_unless_stopped =
+                poll_fn(|context| if may_poll() { work.as_mut().poll(context).map(Some) } else { Poll::Ready(None) });
+            if let Some(output) = output_unless_stopped.await {
                 return output;
             }
-            // The keeper may have been paused with a renewal that it had not published yet. After a failed check, publishing
-            // it wakes this task.
-            _ = self.check(Duration::ZERO);
-            self.waiting.until(|| may_step().then_some(())).await;
+
+            // The keeper may have been paused with a renewal that it had not published yet.
+            self.wake_waiters_at_next_renewal();
+            self.wait_until(&may_poll).await;
         }
     }
 
-    /// R9: polls work that is under no guard while it is `within_hard_limit`. If the work is dropped later than that, it is
-    /// polled one last time.
+    /// If the deadline has passed, makes the next renewal that is published wake the waiting tasks.
     ///
-    /// After a long pause of the process, that poll is the work's only chance to see its cancellation token fired, and to
-    /// stop the tasks that it has spawned. It takes nothing from the guarantee, because a pause can also come in the middle
-    /// of a poll. It happens at the drop because jobs and shards run in tasks, which are aborted without a further poll.
+    /// A renewal usually wakes nobody. But a failed check marks the lease as having [run short](Self::ran_short), and
+    /// [`publish`](Self::publish) wakes the tasks when it removes that mark.
+    fn wake_waiters_at_next_renewal(&self) {
+        _ = self.check(Duration::ZERO);
+    }
+
+    /// Waits until `is_met` returns `true`. It is called again whenever the waiting tasks are woken.
+    fn wait_until(&self, is_met: impl Fn() -> bool) -> impl Future<Output = ()> {
+        self.waiting.until(move || if is_met() { Some(()) } else { None })
+    }
+
+    /// R9: polls work that is under no guard, as long as `within_hard_limit` returns `true`. If the work is dropped
+    /// later than that, it is polled one last time.
+    ///
+    /// After a long pause of the process, that poll is the work's only chance to see its cancellation token fired, and
+    /// to stop the tasks that it has spawned. It takes nothing from the guarantee, because a pause can also come in the
+    /// middle of a poll. It happens at the drop because jobs and shards run in tasks, which are aborted without a
+    /// further poll.
     ///
     /// If the work returns in that poll, `on_late_output` gets its output.
     #[allow(clippy::future_not_send, reason = "it is `Send` if the work is, and users' work need not be")]
@@ -284,60 +318,77 @@ impl LeaseState {
         !self.hard_limit_in().is_zero()
     }
 
-    /// Moves the deadline; `None` ends validity for good. The keeper calls this after every answer.
+    /// Moves the deadline; `None` ends validity for good. The keeper calls this after every response.
     pub(crate) fn publish(&self, held_until: Option<Moment>, hard_deadline: Option<Moment>) {
         if let Some(hard) = hard_deadline {
             self.hard_deadline.store(hard.nanos(), Ordering::Release);
         }
-        if self.deadline.publish(held_until) {
+
+        let has_moved_earlier = self.deadline.publish(held_until);
+        if has_moved_earlier {
             self.lowered.fetch_add(1, Ordering::AcqRel);
             self.waiting.wake_all();
         }
-        let is_renewed = |short_of| (short_of > 0 && held_until > Some(Moment::from_nanos(short_of))).then_some(0);
-        if self.short_of.fetch_update(Ordering::AcqRel, Ordering::Acquire, is_renewed).is_ok() {
+
+        // A lease that has run short recovers with a later deadline.
+        let cleared = self.short_of.fetch_update(Ordering::AcqRel, Ordering::Acquire, |short_of| {
+            let is_renewed = short_of > 0 && held_until > Some(Moment::from_nanos(short_of));
+            if is_renewed { Some(0) } else { None }
+        });
+        if cleared.is_ok() {
             self.waiting.wake_all();
         }
+
         self.cancel_drain_if_invalid();
     }
 
-    /// A token for work that begins during the drain. Ask for it before the drain.
+    /// A cancellation token for work that begins during the drain, which fires when validity ends. Call this before the
+    /// drain begins.
     #[cfg(feature = "schedule")]
     pub(crate) fn drain_cancellation_token(&self) -> CancellationToken {
         self.drain_token.get_or_init(|| UserToken(CancellationToken::new())).0.child_token()
     }
 
-    /// R10: the keeper fires this token too, since the user's runtime may be blocked.
+    /// Fires the cancellation token of the drain once validity has ended. The keeper does this, and no timer of the
+    /// user's runtime, because that runtime may be blocked (R10).
     fn cancel_drain_if_invalid(&self) {
-        if let Some(token) = self.drain_token.get().filter(|_| self.is_cancelled() && !self.is_valid()) {
-            token.cancel();
+        let Some(drain_cancellation) = self.drain_token.get() else { return };
+        if self.is_cancelled() && !self.is_valid() {
+            drain_cancellation.cancel();
         }
     }
 
-    /// Ends the lease for its user: ends validity if the end is forced, sets the reason, and then cancels the token. So
-    /// work that the token wakes finds both. After a voluntary end the lease stays valid while work drains (R7).
+    /// Ends the lease for its user: ends validity if the end is forced, sets the reason, and only then fires the
+    /// cancellation token, so that the woken work finds both. After a voluntary end the lease stays valid while work
+    /// drains (R7).
     ///
-    /// If this is the first end, `first` runs before the token is cancelled. It must not block (R10).
-    pub(crate) fn end(&self, reason: EndReason, first: impl FnOnce()) {
+    /// If this is the first end, `on_first_end` runs before the cancellation token fires. It must not block (R10).
+    pub(crate) fn end(&self, reason: EndReason, on_first_end: impl FnOnce()) {
         if reason.is_forced() {
             self.deadline.end();
         }
-        // The first reason stands: a drain that misses its deadline began as a voluntary end.
-        if self.reason.set(reason).is_ok() {
-            first();
+
+        // The first reason is kept, because a drain that misses its deadline began as a voluntary end.
+        let is_first_end = self.reason.set(reason).is_ok();
+        if is_first_end {
+            on_first_end();
         }
+
         self.cancel();
     }
 
-    /// Cancels the token: work must stop. A waker that panics affects only itself.
+    /// Fires the cancellation token, so that work stops. A waker that panics affects only its own task.
     pub(crate) fn cancel(&self) {
         let now = self.clock.now().nanos().max(1);
         let _ = self.cancelled_at.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
-        // I5: a second caller cancels too, because the first one may not have done so yet.
+
+        // I5: a second caller fires the cancellation token too, because the first caller may not have got that far yet.
         self.user_token.cancel();
         self.cancel_drain_if_invalid();
         self.waiting.wake_all();
     }
 
+    /// Notes that the release is over, and wakes the tasks that wait for its outcome.
     pub(crate) fn finish(&self, outcome: ReleaseOutcome) {
         self.deadline.end();
         self.cancel_drain_if_invalid();
@@ -346,7 +397,8 @@ impl LeaseState {
     }
 
     pub(crate) fn set_at_risk(&self, at_risk: bool) {
-        if self.at_risk.swap(at_risk, Ordering::AcqRel) != at_risk {
+        let was_at_risk = self.at_risk.swap(at_risk, Ordering::AcqRel);
+        if was_at_risk != at_risk {
             self.waiting.wake_all();
         }
     }
@@ -359,7 +411,7 @@ impl LeaseState {
         self.overdue_at.store(at.map_or(0, Moment::nanos), Ordering::Release);
     }
 
-    /// How long it takes until a heartbeat may be missing.
+    /// The time until the next heartbeat can count as late.
     pub(crate) fn overdue_in(&self) -> Duration {
         Moment::from_nanos(self.overdue_at.load(Ordering::Acquire)).since(self.clock.now())
     }
@@ -382,7 +434,7 @@ impl LeaseState {
 
     /// Waits until a heartbeat is missed, or the lease ends.
     pub(crate) async fn at_risk(&self) {
-        self.waiting.until(|| (self.is_at_risk() || self.is_cancelled()).then_some(())).await;
+        self.wait_until(|| self.is_at_risk() || self.is_cancelled()).await;
     }
 
     /// Waits for the outcome of the release.
@@ -394,19 +446,19 @@ impl LeaseState {
         self.cancelled_at().is_some()
     }
 
-    /// When the token was cancelled.
+    /// When the cancellation token was fired.
     pub(crate) fn cancelled_at(&self) -> Option<Moment> {
-        Some(self.cancelled_at.load(Ordering::Acquire)).filter(|at| *at > 0).map(Moment::from_nanos)
+        moment_unless_zero(self.cancelled_at.load(Ordering::Acquire))
     }
 
-    /// Waits until the token is cancelled.
+    /// Waits until the cancellation token has fired.
     pub(crate) async fn cancelled(&self) {
-        self.waiting.until(|| self.is_cancelled().then_some(())).await;
+        self.wait_until(|| self.is_cancelled()).await;
     }
 
     /// Waits until the keeper has ended validity.
     pub(crate) async fn invalid(&self) {
-        self.waiting.until(|| (!self.is_valid()).then_some(())).await;
+        self.wait_until(|| !self.is_valid()).await;
     }
 
     /// As [`cancelled`](Self::cancelled), for callers that hold no reference to the state.
@@ -414,7 +466,7 @@ impl LeaseState {
         self.cancelled().await;
     }
 
-    /// The parent of every token that users get.
+    /// The parent of the cancellation tokens that users get.
     pub(crate) fn cancellation_token(&self) -> &CancellationToken {
         &self.user_token.0
     }
@@ -457,10 +509,11 @@ impl LeaseState {
         self.work_guards.load(Ordering::Acquire) > 0
     }
 
-    /// Waits until a shorter lease moves the deadline forward. Create this before reading [`Self::remaining`].
+    /// Waits until a shorter lease moves the deadline earlier. Create this future before reading [`Self::remaining`],
+    /// so that no change in between is missed.
     pub(crate) fn deadline_moved_earlier(&self) -> impl Future<Output = ()> + Send + '_ {
         let before = self.lowered.load(Ordering::Acquire);
-        self.waiting.until(move || (self.lowered.load(Ordering::Acquire) != before).then_some(()))
+        self.wait_until(move || self.lowered.load(Ordering::Acquire) != before)
     }
 
     /// Waits until the last work guard may have been dropped.
@@ -469,10 +522,15 @@ impl LeaseState {
     }
 }
 
-/// See [`LeaseState::poll_unguarded`].
+/// Decodes a moment from an atomic in which 0 means that there is none.
+fn moment_unless_zero(nanos: u64) -> Option<Moment> {
+    if nanos == 0 { None } else { Some(Moment::from_nanos(nanos)) }
+}
+
+/// Work that is polled one last time if it is dropped after the hard deadline. See [`LeaseState::poll_unguarded`].
 struct Unguarded<'a, F: Future, L: Fn() -> bool, O: FnMut(F::Output)> {
     work: Pin<&'a mut F>,
-    /// The work has begun, and has neither returned nor panicked.
+    /// Whether the work has been polled, and has neither returned nor panicked.
     is_suspended: bool,
     lease: &'a LeaseState,
     within_hard_limit: &'a L,
@@ -481,6 +539,7 @@ struct Unguarded<'a, F: Future, L: Fn() -> bool, O: FnMut(F::Output)> {
 
 impl<F: Future, L: Fn() -> bool, O: FnMut(F::Output)> Unguarded<'_, F, L, O> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<F::Output> {
+        // The flag stays `false` if the work panics, so that the drop does not poll it again.
         self.is_suspended = false;
         let polled = self.work.as_mut().poll(context);
         self.is_suspended = polled.is_pending();
@@ -493,10 +552,12 @@ impl<F: Future, L: Fn() -> bool, O: FnMut(F::Output)> Drop for Unguarded<'_, F, 
         if !self.is_suspended || (self.within_hard_limit)() || std::thread::panicking() {
             return;
         }
+
         if self.lease.is_cancelled() {
-            // The keeper may be halfway through this call, so that the tokens of users have not fired yet.
+            // The keeper may be halfway through `cancel`, so that the cancellation tokens of users have not fired yet.
             self.lease.cancel();
         }
+
         if let Poll::Ready(output) = self.poll(&mut Context::from_waker(Waker::noop())) {
             (self.on_late_output)(output);
         }
@@ -522,7 +583,8 @@ impl Clone for WorkGuard {
 
 impl Drop for WorkGuard {
     fn drop(&mut self) {
-        if self.0.work_guards.fetch_sub(1, Ordering::AcqRel) == 1 {
+        let guards_before = self.0.work_guards.fetch_sub(1, Ordering::AcqRel);
+        if guards_before == 1 {
             // `notify_one` stores a permit, so the keeper, its only waiter, cannot miss it.
             self.0.work_ended_notify.notify_one();
         }
