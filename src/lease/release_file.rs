@@ -1,6 +1,6 @@
-//! The file that has the release for the case that this process dies (R7). A process that survives it sends that release.
+//! The file that stores the release of a lease, so that a surviving process can send it if this one dies (R7).
 //!
-//! The file has two slots, which are written in turn. So a death in the middle of a write leaves the release before it.
+//! The file has two slots, which are written in turn. So a death in the middle of a write leaves the previous release.
 
 use std::fs::File;
 use std::io;
@@ -11,20 +11,20 @@ use crate::error::{Error, ErrorKind};
 use crate::protocol::{AcceptedVersions, Version, Write};
 use crate::store::{Key, RecordFields, TokenChange};
 
-/// Longer than any key and the versions of this crate. A release that does not fit is not stored.
+/// The size of a slot, which fits any key and the versions of this crate. A release that does not fit is not stored.
 const SLOT: usize = 16 * 1_024;
-/// Of both slots.
-pub(super) const SIZE: u64 = 2 * SLOT as u64;
+/// The size of both slots together.
+pub(super) const SLOTS_SIZE: u64 = 2 * SLOT as u64;
 /// The first line of a slot.
 const FORMAT: (&str, &str) = ("release", "1");
-/// In place of a token that the release removes.
+/// Stored in place of the fencing token if the release removes it from the record.
 const FORGOTTEN: &str = "forget";
 
-/// Written by one elector.
+/// A release file. Only one elector may write it.
 #[derive(Debug)]
 pub(crate) struct ReleaseFile {
     file: File,
-    /// How many releases were stored. The slot with the larger number counts.
+    /// How many slots were written. Each slot has its number, and readers use the slot with the larger one.
     generation: AtomicU64,
 }
 
@@ -47,31 +47,37 @@ impl ReleaseFile {
 
     /// Removes what an earlier process has left, and shows whether the file can be written.
     pub(crate) fn prepare(&self) -> Result<(), Error> {
-        self.file.set_len(0).and_then(|()| self.put(None)).map_err(|error| {
+        self.file.set_len(0).and_then(|()| self.write_slot(None)).map_err(|error| {
             let message = "the release file can't be written: open it for reading and writing";
             Error::new(ErrorKind::InvalidInput, message).with_source(error)
         })
     }
 
-    /// Replaces the release. It must name the write that leaves next.
+    /// Replaces the stored release by `write`, which must accept the version of the write that is about to be sent.
     ///
-    /// A failure leaves an earlier release, which changes nothing if it names too few versions.
+    /// An error is ignored. The file then keeps an earlier release, which at worst accepts too few versions and is
+    /// refused.
     pub(super) fn store(&self, key: &Key, write: &Write, fields: &RecordFields) {
-        _ = self.put(Some((key, write, fields)));
+        _ = self.write_slot(Some((key, write, fields)));
     }
 
-    /// Nothing is left to release.
+    /// Notes in the file that nothing is left to release.
     pub(super) fn clear(&self) {
-        _ = self.put(None);
+        _ = self.write_slot(None);
     }
 
-    fn put(&self, release: Option<(&Key, &Write, &RecordFields)>) -> io::Result<()> {
+    /// Overwrites the older slot. If the release can't be stored, the slot says that there is none.
+    fn write_slot(&self, release: Option<(&Key, &Write, &RecordFields)>) -> io::Result<()> {
         let generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
-        // A version of a third-party client may have any characters.
-        let is_plain = |write: &Write| write.accepted_versions.iter().all(|version| !version.as_str().contains('\n'));
-        let text = text(generation, release.filter(|(_, write, _)| is_plain(write)));
-        let text = if text.len() > SLOT { self::text(generation, None) } else { text };
-        write_at(&self.file, text.as_bytes(), offset(generation))
+
+        // The format has one value per line, but a version of a third-party client may contain a line break.
+        let fits_lines = |write: &Write| write.accepted_versions.iter().all(|version| !version.as_str().contains('\n'));
+        let mut slot = text(generation, release.filter(|(_, write, _)| fits_lines(write)));
+        if slot.len() > SLOT {
+            slot = text(generation, None);
+        }
+
+        write_at(&self.file, slot.as_bytes(), offset(generation))
     }
 
     /// The release that was stored last. `None`: there is nothing to release.
@@ -80,15 +86,16 @@ impl ReleaseFile {
             let message = format!("{message}, so nothing was sent: pass the file of `ElectorBuilder::release_file`");
             Error::new(ErrorKind::InvalidInput, message)
         };
-        let slot = |generation| {
+
+        let mut slots = Vec::new();
+        for generation in [0, 1] {
             let mut slot = vec![0; SLOT];
-            let length = read_at(file, &mut slot, offset(generation))?;
-            slot.truncate(length);
-            Ok(parse(&slot))
-        };
-        let slots: io::Result<Vec<_>> = [0, 1].into_iter().map(slot).collect();
-        let slots = slots.map_err(|error| unusable("the release file can't be read").with_source(error))?;
-        let latest = slots.into_iter().flatten().max_by_key(|(generation, _)| *generation);
+            let length = read_at(file, &mut slot, offset(generation))
+                .map_err(|error| unusable("the release file can't be read").with_source(error))?;
+            slots.extend(parse(&slot[..length]));
+        }
+
+        let latest = slots.into_iter().max_by_key(|(generation, _)| *generation);
         latest.map(|(_, release)| release).ok_or_else(|| unusable("the release file is damaged"))
     }
 }
@@ -97,60 +104,76 @@ fn offset(generation: u64) -> u64 {
     (generation % 2) * SLOT as u64
 }
 
+/// The content of a slot: lines of a name and a value, of which the last has the checksum.
 fn text(generation: u64, release: Option<(&Key, &Write, &RecordFields)>) -> String {
     let mut text = String::with_capacity(512);
     let mut line = |name: &str, value: &str| text.extend([name, " ", value, "\n"]);
     line(FORMAT.0, FORMAT.1);
     line("generation", &generation.to_string());
+
     if let Some((key, write, fields)) = release {
         line("key", key.partition());
-        key.sort_value().into_iter().for_each(|value| line("sort", value));
+        if let Some(value) = key.sort_value() {
+            line("sort", value);
+        }
         match (fields.sealed, fields.token_change) {
-            (Some(token), _) => line("token", &token.to_string()),
+            (Some(fencing_token), _) => line("token", &fencing_token.to_string()),
             (None, TokenChange::Forget) => line("token", FORGOTTEN),
             (None, TokenChange::Keep | TokenChange::Set) => {}
         }
-        write.accepted_versions.iter().for_each(|version| line("version", version.as_str()));
+        for version in write.accepted_versions.iter() {
+            line("version", version.as_str());
+        }
     }
+
     let sum = checksum(text.as_bytes());
     text.extend(["end ", &sum, "\n"]);
     text
 }
 
-/// `None` if the slot is damaged, or has another format.
+/// Returns the generation of a slot and its release, or `None` if the slot is damaged or has another format.
 fn parse(slot: &[u8]) -> Option<(u64, Option<StoredRelease>)> {
-    // What follows is the rest of a longer text.
+    // Bytes after the checksum are left from an earlier, longer text, and are ignored.
     let end = slot.windows(5).position(|bytes| bytes == b"\nend ")? + 1;
     let (text, rest) = slot.split_at(end);
-    if rest.strip_prefix(b"end ")?.get(..SUM)? != checksum(text).as_bytes() {
+    let stored_checksum = rest.strip_prefix(b"end ")?.get(..CHECKSUM_LENGTH)?;
+    if stored_checksum != checksum(text).as_bytes() {
         return None;
     }
+
     let mut lines = std::str::from_utf8(text).ok()?.split_terminator('\n').map(|line| line.split_once(' '));
-    let ("generation", generation) = lines.next().filter(|first| *first == Some(FORMAT)).and(lines.next())?? else {
+    let format = lines.next()??;
+    if format != FORMAT {
         return None;
-    };
-    let (mut key, mut token, mut sealed, mut names) = (None, TokenChange::Set, None, AcceptedVersions::new());
+    }
+    let ("generation", generation) = lines.next()?? else { return None };
+
+    let mut key = None;
+    let mut token_change = TokenChange::Set;
+    let mut sealed = None;
+    let mut versions = AcceptedVersions::new();
     for line in lines {
         match line? {
             ("key", value) => key = Some(Key::new(value)),
             ("sort", value) => key = Some(key?.sort(value)),
-            ("token", FORGOTTEN) => token = TokenChange::Forget,
+            ("token", FORGOTTEN) => token_change = TokenChange::Forget,
             ("token", value) => sealed = Some(value.parse().ok()?),
-            ("version", value) => names.push(Version::new(value)),
+            ("version", value) => versions.push(Version::new(value)),
             _ => return None,
         }
     }
-    let release = key.zip(names.last().cloned()).map(|(key, version)| StoredRelease {
+
+    // The last accepted version is the one that the release itself installs.
+    let release = key.zip(versions.last().cloned()).map(|(key, version)| StoredRelease {
         key,
-        // The record keeps its lease.
-        write: Write::release(version, names, Duration::ZERO),
-        fields: RecordFields { token_change: token, sealed, is_crash: true, ..RecordFields::default() },
+        // The lease is not stored, because this release leaves the lease in the record as it is.
+        write: Write::release(version, versions, Duration::ZERO),
+        fields: RecordFields { token_change, sealed, is_crash: true, ..RecordFields::default() },
     });
     Some((generation.parse().ok()?, release))
 }
 
-/// The length of a checksum.
-const SUM: usize = 16;
+const CHECKSUM_LENGTH: usize = 16;
 
 /// FNV-1a, which notices a text that was written in part.
 fn checksum(text: &[u8]) -> String {
@@ -188,6 +211,7 @@ pub(super) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result
 pub(super) fn read_at(mut file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     io::Seek::seek(&mut file, io::SeekFrom::Start(offset))?;
     let mut found = Vec::new();
+
     let length = io::Read::read_to_end(&mut io::Read::take(file, buffer.len() as u64), &mut found)?;
     buffer[..length].copy_from_slice(&found);
     Ok(length)
@@ -238,7 +262,7 @@ mod tests {
         }
     }
 
-    /// The keeper does it before each heartbeat. On an idle machine and optimised, it takes 1 µs.
+    /// The keeper stores the release before each heartbeat. On an idle machine and optimised, that takes 1 µs.
     #[test]
     fn release_is_stored_in_microseconds() {
         let (file, key, write, fields) =

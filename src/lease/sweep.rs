@@ -6,13 +6,15 @@ use super::context::Context;
 use crate::protocol::{Consistency, CreatingWrites, LeftoverSearch, ReadResult, ReceivedAt, SentAt, Urgency, Write};
 use crate::store::{Key, RecordFields, Use, Written};
 
-/// While a client searches under so many keys, it leaves further ones alone: its store is in trouble already.
+/// The most keys under which a client searches at once. Leftovers under further keys stay, because so many leftovers
+/// mean that the store is in trouble already.
 const MAX_KEYS: usize = 1_024;
 
-/// The acquisition that has sent these writes is over, and so is its work.
+/// Starts the search for records that `writes` may bring back. Call this once their acquisition and its work are over.
 pub(super) fn sweep_after(context: &Arc<Context>, key: &Key, writes: CreatingWrites) {
     let Some(version) = writes.deleted_version() else { return };
     context.with_cached(key, |cached| cached.known.observation.deleted(version.clone()));
+
     let leftovers = writes.leftovers(context.clock.now());
     let mut sweeps = context.sweeps.lock();
     let is_new = !sweeps.contains_key(key);
@@ -20,8 +22,11 @@ pub(super) fn sweep_after(context: &Arc<Context>, key: &Key, writes: CreatingWri
         return;
     }
     sweeps.entry(key.clone()).or_default().add(leftovers);
+
+    // One task searches for all leftovers of a key.
     if is_new {
-        let (context, key) = (Arc::clone(context), key.clone());
+        let context = Arc::clone(context);
+        let key = key.clone();
         tokio::spawn(async move {
             // I8: nothing is sent after a shutdown.
             tokio::select! { biased;
@@ -33,32 +38,46 @@ pub(super) fn sweep_after(context: &Arc<Context>, key: &Key, writes: CreatingWri
     }
 }
 
+/// Reads the record whenever the [`LeftoverSearch`] of `key` says so, until that search is over.
 async fn search(context: &Context, key: &Key) {
     loop {
         context.clock.sleep_until(context.clock.now().after(LeftoverSearch::PERIOD)).await;
-        let reads = context.sweeps.lock().get_mut(key).and_then(|sweep| sweep.reads(context.clock.now()));
-        match reads {
-            // After a failure, the next read is the next try.
-            Some(true) => _ = remove(context, key).await,
+
+        let is_read_due = context.sweeps.lock().get_mut(key).and_then(|sweep| sweep.reads(context.clock.now()));
+        match is_read_due {
+            // A failure needs no retry of its own, because the next scheduled read tries again.
+            Some(true) => _ = delete_if_leftover(context, key).await,
             Some(false) => {}
-            None => return drop(context.sweeps.lock().remove(key)),
+            None => {
+                context.sweeps.lock().remove(key);
+                return;
+            }
         }
     }
 }
 
-/// Deletes the record if it is a leftover.
-async fn remove(context: &Context, key: &Key) -> Option<()> {
+/// Reads the record, and deletes it if it is a leftover. Returns `None` if it is none, or if a request fails.
+async fn delete_if_leftover(context: &Context, key: &Key) -> Option<()> {
     let found = context.store.read(key, Consistency::Eventual, Urgency::Low).await.ok()?;
     let ReadResult::Record(record) = found.seen() else { return None };
-    // R15: the pause of an operator would be deleted too.
-    if record.is_paused() || !context.sweeps.lock().get(key)?.deletes(&record.version, context.clock.now()) {
+    if record.is_paused() {
+        // R15: deleting the record would delete the operator's pause too.
         return None;
     }
-    let names = std::iter::once(record.version).collect();
-    let write = Write::release(context.background_random.version()?, names, record.lease);
+    let is_leftover = context.sweeps.lock().get(key)?.deletes(&record.version, context.clock.now());
+    if !is_leftover {
+        return None;
+    }
+
+    let accepted_versions = std::iter::once(record.version).collect();
+    let version = context.background_random.version()?;
+    let write = Write::release(version, accepted_versions, record.lease);
     let fields = RecordFields { delete_on_release: true, ..RecordFields::default() };
-    let (permit, sent) = (context.store.permit(Urgency::Low).await.ok()?, SentAt(context.clock.now()));
-    if let Written::Applied(_) = context.store.write(permit, key, &write, &fields).await.ok()? {
+
+    let permit = context.store.permit(Urgency::Low).await.ok()?;
+    let sent = SentAt(context.clock.now());
+    let written = context.store.write(permit, key, &write, &fields).await.ok()?;
+    if let Written::Applied(_) = written {
         context.observe_write(key, Use::Lock, ReadResult::Absent, sent, ReceivedAt(context.clock.now()));
         context.wake_queue(key);
     }
