@@ -28,7 +28,8 @@ pub(crate) enum FailedRequest {
 
 /// An event of a lease, or of the record that a candidate follows.
 pub(crate) enum LeaseEvent<'a> {
-    /// The store answered. `has_written`: it has applied a write, which it may refuse while it answers reads.
+    /// The store has responded. `has_written` says whether it has applied a write, because a store may serve reads
+    /// while it throttles or denies writes.
     StoreResponded { has_written: bool },
     /// The record as it is now. `held_until`: when its lease expires unless it changes; `None` if it is free.
     Observed { found: &'a StoredItem, outcome: ObserveOutcome, held_until: Option<Moment> },
@@ -40,11 +41,11 @@ pub(crate) enum LeaseEvent<'a> {
     Obstacle(Option<&'a Error>),
     /// A request failed, and may have been applied.
     Failed { error: &'a Error, request: FailedRequest },
-    /// Whether the store permits claims of this client; if not, its error.
+    /// Whether the store permits claims of this client: `None` if it does, and otherwise its error.
     MayClaim(Option<&'a Error>),
     /// Too many writes have an unknown outcome, so one read settles them (R3).
     ForcedRead,
-    /// The answer to a write was lost, and its outcome is known now.
+    /// The response to a write was lost, and the outcome of that write is known now.
     Ambiguous { resolved: &'static str },
     /// A claim has ended.
     Claimed { outcome: &'static str },
@@ -56,10 +57,10 @@ pub(crate) enum LeaseEvent<'a> {
     Renewed { took: Duration, margin: Duration },
     /// An operator has asked this holder to step down (R15).
     Asked { request: &'a Instruction },
-    /// R10: the token is about to be cancelled, and the reason is set. Observers must not publish the end yet, and must
-    /// not wait.
+    /// R10: the end reason is set, and the cancellation token is about to fire. Observers must not publish the end yet,
+    /// and must not wait.
     Ending { reason: EndReason },
-    /// The token is cancelled.
+    /// The cancellation token has fired.
     Ended { state: &'a Arc<LeaseState>, reason: EndReason },
     /// The release is over.
     Released { outcome: ReleaseOutcome },
@@ -69,17 +70,17 @@ pub(crate) enum LeaseEvent<'a> {
     TaskFailed,
 }
 
-/// A lease that was acquired. Its observer keeps no handle: nothing here prevents the release.
+/// A lease that was acquired. This contains no handle, so an observer that keeps these values prevents no release.
 pub(crate) struct Acquired<'a> {
     pub(crate) state: &'a Arc<LeaseState>,
     pub(crate) control: Weak<ControlSender>,
     /// The check of the fencing token, where there is a fence record.
     pub(crate) fence_check: Option<ConditionCheckBuilder>,
-    /// Wall-clock time, for people.
+    /// When the lease was acquired, as wall-clock time for people to read.
     pub(crate) acquired_at: &'a str,
 }
 
-/// For operations without an observer.
+/// The observer for operations whose events nobody needs.
 pub(crate) struct NoopObserver;
 
 impl LeaseObserver for NoopObserver {

@@ -43,7 +43,8 @@ pub(crate) fn deletes_fencing_tokens() -> Error {
     )
 }
 
-/// Why a lock has no fencing token, if it has none. `fencing_token_trusted`: the record that was claimed guarantees a new one.
+/// Why a lock has no fencing token, if it has none. `fencing_token_trusted` says whether the record that was claimed
+/// guarantees that the next fencing token is new.
 pub(crate) fn obstacle(fencing: FencingTokens, format: LeaseFormat, fencing_token_trusted: bool) -> Option<Error> {
     match (fencing, format) {
         (FencingTokens::Disabled, _) => {
@@ -61,8 +62,10 @@ pub(crate) fn obstacle(fencing: FencingTokens, format: LeaseFormat, fencing_toke
     }
 }
 
-/// What a claim does to the token in the record. It removes a token that is not trusted, so that no later holder relies
-/// on it, and one that can't be read: this crate's mark on the record would cover the damage.
+/// What a claim does to the fencing token in the record.
+///
+/// The claim removes a fencing token that is not trusted or can't be read. It marks the record as written by this
+/// crate, so later holders would otherwise rely on that fencing token.
 pub(crate) fn token_change(fencing: FencingTokens, fencing_token_trusted: bool) -> TokenChange {
     match fencing {
         FencingTokens::Disabled if fencing_token_trusted => TokenChange::Keep,
@@ -72,7 +75,7 @@ pub(crate) fn token_change(fencing: FencingTokens, fencing_token_trusted: bool) 
     }
 }
 
-/// No token above the largest one could be read again, so none is written.
+/// The error for a fencing token that can't be raised, because readers would refuse a larger one.
 pub(crate) fn exhausted(key: &Key) -> Error {
     let message = format!(
         "the fencing token under {key} is so large that no term can follow it: somebody has forged it; \

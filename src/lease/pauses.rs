@@ -1,4 +1,6 @@
-//! When this process was last paused, as far as the keeper can tell. No lease depends on it: it only holds back advice.
+//! Detects when this process was last paused, as far as the keeper can tell.
+//!
+//! No lease depends on this. It only keeps work from being blamed for stopping late when the whole process stood still.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +11,8 @@ use crate::protocol::Moment;
 /// The keeper checks its clock every 250 ms. A longer time between two checks than this counts as a pause.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
-/// Notices SIGSTOP, a suspend, a frozen container and a starved keeper, by a gap between the keeper's checks of its clock.
+/// Notices SIGSTOP, a suspend, a frozen container and a starved keeper, by a gap between the keeper's checks of its
+/// clock.
 #[derive(Debug)]
 pub(crate) struct PauseDetector {
     clock: Clock,
@@ -23,7 +26,8 @@ impl PauseDetector {
         Self { clock, last_check: AtomicU64::new(clock.now().nanos()), last_pause_end: AtomicU64::new(0) }
     }
 
-    /// The keeper has checked its clock. `has_jumped`: the machine was suspended, or the clock went back.
+    /// Notes that the keeper has checked its clock. `has_jumped` says whether the machine was suspended, or the clock
+    /// went back.
     pub(super) fn note_check(&self, has_jumped: bool) {
         let now = self.clock.now();
         if has_jumped || self.is_check_overdue(now) {
@@ -34,7 +38,8 @@ impl PauseDetector {
 
     /// Whether a pause has ended just before `moment`, or at any time since.
     pub(crate) fn has_paused_since(&self, moment: Moment) -> bool {
-        // Right after a pause, the keeper may not have checked its clock yet. In this order, no pause is missed.
+        // Right after a pause, the keeper may not have checked its clock yet. `last_check` is read before
+        // `last_pause_end`, which the keeper writes first, so that a concurrent check can't hide the pause.
         if self.is_check_overdue(self.clock.now()) {
             return true;
         }

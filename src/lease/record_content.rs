@@ -20,11 +20,12 @@ pub(crate) struct RecordContent {
 /// The change of the data that a write carries.
 pub(super) struct SentData {
     pub(super) data: DataChange,
-    /// Which request of the user it serves. The same data may be requested again while other data is in flight.
+    /// The number of the user's request for this change. Comparing the data would not identify the request, because the
+    /// same data may be requested again while other data is in flight.
     pub(super) revision: u64,
 }
 
-/// What every write sets until one of them succeeds, and what the record contained after the last one.
+/// The fields that the next writes set, and the content of the record after the last write that was applied.
 pub(super) struct RecordChanges {
     /// Shared with the writes in flight, so that a heartbeat copies nothing.
     fields: Arc<RecordFields>,
@@ -50,72 +51,82 @@ impl RecordChanges {
         &self.content
     }
 
-    /// Every write changes the data like this until one of them succeeds.
+    /// Makes every write carry this change of the data, until one of them succeeds.
     pub(super) fn set_data(&mut self, data: DataChange) {
         Arc::make_mut(&mut self.fields).data = data;
         self.revision += 1;
     }
 
-    /// What the release changes besides the lease.
+    /// Sets what the release changes besides the lease.
     pub(super) fn set_release(&mut self, data: DataChange, delete: bool) {
         if data != DataChange::Keep {
             self.set_data(data);
         }
-        Arc::make_mut(&mut self.fields).delete_on_release |= delete;
+        let fields = Arc::make_mut(&mut self.fields);
+        if delete {
+            fields.delete_on_release = true;
+        }
     }
 
-    /// The release marks the record, even if the user wanted it deleted.
+    /// Makes the release mark the record as released, even if the user wanted it deleted.
     pub(super) fn keep_record(&mut self) {
         Arc::make_mut(&mut self.fields).delete_on_release = false;
     }
 
-    /// The release says why and when the lease ended. The first end counts.
+    /// Makes the release record why and when the lease ended. Only the first call counts.
     pub(super) fn set_end(&mut self, end: RecordedEnd) {
         Arc::make_mut(&mut self.fields).end.get_or_insert(end);
     }
 
-    /// After a voluntary end the holder still leads while its work drains, so the term lasts until then.
+    /// Moves the recorded time of a voluntary end to `at`, the end of the drain, because the holder still leads while
+    /// its work drains.
     pub(super) fn set_end_of_drain(&mut self, at: String) {
-        let end = Arc::make_mut(&mut self.fields).end.as_mut();
-        if let Some(end) = end.filter(|end| end.reason.is_some_and(|reason| !reason.is_forced())) {
+        let Some(end) = &mut Arc::make_mut(&mut self.fields).end else { return };
+        let is_voluntary = end.reason.is_some_and(|reason| !reason.is_forced());
+        if is_voluntary {
             end.at = at;
         }
     }
 
-    /// Renewals write the token of the fence record into the lock's record too, for readers that only know that one.
-    pub(super) fn set_sealed_fencing_token(&mut self, token: u64) {
-        Arc::make_mut(&mut self.fields).sealed = Some(token);
+    /// Makes renewals write the sealed fencing token into the lock's record too, for readers that don't know the fence
+    /// record.
+    pub(super) fn set_sealed_fencing_token(&mut self, fencing_token: u64) {
+        Arc::make_mut(&mut self.fields).sealed = Some(fencing_token);
     }
 
-    /// A write was applied. `record` is what the store returned, if it returned the record.
+    /// Updates the content after a write was applied. `record` is the record in the response, if it has one.
     pub(super) fn applied(&mut self, record: Option<&StoredItem>, sent: &SentData) {
         if let Some(StoredItem::Record(record)) = record {
             self.observed(record);
-        } else if let Some(data) = match &sent.data {
-            DataChange::Set(data) => Some(Some(data.clone())),
-            DataChange::Clear => Some(None),
-            // Only a claim sets data where there was none, and its answer contains the record.
-            DataChange::Keep | DataChange::SetIfAbsent(_) => None,
-        } {
-            let cached = self.content.load_full();
-            self.content.store(Arc::new(RecordContent {
-                data,
-                attributes: cached.attributes.clone(),
-                format: cached.format,
-            }));
+        } else {
+            match &sent.data {
+                DataChange::Set(data) => self.replace_known_data(Some(data.clone())),
+                DataChange::Clear => self.replace_known_data(None),
+                // Only a claim uses `SetIfAbsent`, and the response to a claim contains the record.
+                DataChange::Keep | DataChange::SetIfAbsent(_) => {}
+            }
         }
+
         self.stop_sending(sent);
     }
 
-    /// Later writes leave the data as it is, unless the user has requested another change since.
+    fn replace_known_data(&self, data: Option<Vec<u8>>) {
+        let known = self.content.load_full();
+        let content = RecordContent { data, attributes: known.attributes.clone(), format: known.format };
+        self.content.store(Arc::new(content));
+    }
+
+    /// Makes later writes leave the data as it is, unless the user has requested another change since `sent`.
     pub(super) fn stop_sending(&mut self, sent: &SentData) {
         if self.revision == sent.revision {
             Arc::make_mut(&mut self.fields).data = DataChange::Keep;
         }
     }
 
+    /// Replaces the content by that of `record`, which a response has shown.
     pub(super) fn observed(&mut self, record: &LockRecord) {
-        let (data, attributes) = (record.data().map(<[u8]>::to_vec), record.attributes().clone());
+        let data = record.data().map(<[u8]>::to_vec);
+        let attributes = record.attributes().clone();
         self.content.store(Arc::new(RecordContent { data, attributes, format: Some(record.lease_format()) }));
     }
 }

@@ -32,7 +32,7 @@ pub struct HeldLock {
 #[derive(Debug)]
 struct Entry {
     state: Arc<LeaseState>,
-    /// For re-entrant acquisitions; dangling for leaderships, which are unique.
+    /// The lease, of which a re-entrant acquisition gets another handle. Dangling for leaderships, which are unique.
     shared: Weak<HeldLease>,
 }
 
@@ -75,7 +75,7 @@ impl Registry {
         held.shared.upgrade()
     }
 
-    /// When the latest acquisition of `key` began whose release is not over.
+    /// When this client last acquired `key`, counting only acquisitions whose release is not over.
     pub(super) fn since(&self, key: &Key) -> Option<Moment> {
         Some(self.entries().get(key)?.last()?.state.since())
     }
@@ -86,15 +86,20 @@ impl Registry {
 
     pub(crate) fn list(&self) -> Vec<HeldLock> {
         let entries = self.entries();
-        let all = entries.iter().flat_map(|(key, of_key)| of_key.iter().map(move |entry| (key, &entry.state)));
-        all.filter(|(_, state)| is_held(state))
-            .map(|(key, state)| HeldLock {
-                key: key.clone(),
-                remaining: state.remaining(),
-                held_for: state.held_for(),
-                is_at_risk: state.is_at_risk(),
-            })
-            .collect()
+        let mut held = Vec::new();
+        for (key, of_key) in entries.iter() {
+            for Entry { state, .. } in of_key {
+                if is_held(state) {
+                    held.push(HeldLock {
+                        key: key.clone(),
+                        remaining: state.remaining(),
+                        held_for: state.held_for(),
+                        is_at_risk: state.is_at_risk(),
+                    });
+                }
+            }
+        }
+        held
     }
 }
 
@@ -107,14 +112,16 @@ pub(crate) struct HeldLease {
     pub(crate) key: Key,
     pub(crate) state: Arc<LeaseState>,
     pub(crate) control: Arc<ControlSender>,
-    /// Swapped, never changed in place: users that copy it in a loop do not block the keeper (R10).
+    /// The content of the record. It is swapped and never changed in place, so that users who copy it in a loop do not
+    /// block the keeper (R10).
     pub(crate) content: Arc<ArcSwap<RecordContent>>,
-    /// Whether the record that was claimed guarantees that the token is new (R6).
+    /// Whether the record that was claimed guarantees that the fencing token is new (R6).
     pub(crate) fencing_token_trusted: bool,
 }
 
 impl HeldLease {
-    /// The same lease for a borrower that may outlive its handles. It does not count as one of them.
+    /// A copy of the lease for a borrower that may outlive the lock's handles. The copy does not count as a handle, so
+    /// the release still begins when the last handle is dropped.
     pub(crate) fn lend(&self) -> Self {
         Self {
             key: self.key.clone(),

@@ -1,4 +1,4 @@
-//! The request for an acquisition, and the answer of the keeper.
+//! The request for an acquisition, and the keeper's reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::wake::CompletionGuard;
 /// Whether a free record is claimed.
 #[derive(Debug, Clone)]
 pub(crate) enum Candidacy {
-    /// Not while this is `true`.
+    /// A candidate, which claims unless the channel holds `true`.
     Pausable(watch::Receiver<bool>),
-    /// Never: an observer.
+    /// An observer, which never claims.
     Never,
 }
 
@@ -40,10 +40,11 @@ impl Candidacy {
 
     /// Waits until the result of [`is_paused`](Self::is_paused) may have changed.
     pub(crate) async fn changed(&mut self) {
-        if let Self::Pausable(paused) = self
-            && paused.changed().await.is_ok()
-        {
-            return;
+        if let Self::Pausable(paused) = self {
+            let has_changed = paused.changed().await.is_ok();
+            if has_changed {
+                return;
+            }
         }
         std::future::pending().await
     }
@@ -54,9 +55,9 @@ pub(crate) struct AcquireRequest {
     pub(crate) key: Key,
     pub(crate) wait_policy: WaitPolicy,
     pub(crate) data: DataChange,
-    /// The polling period while waiting; `None`: it follows from the record and the timing.
+    /// The poll interval while waiting. If it is `None`, the interval follows from the record and the timing.
     pub(crate) refresh: Option<Duration>,
-    /// Of leaderships and of the leases of shards. The locks of users have none.
+    /// The limits of a leadership, or of the slot of a member of a group of shards. The locks of users have none.
     pub(crate) limits: Option<Box<WorkLimits>>,
     pub(crate) observer: Arc<dyn LeaseObserver>,
     pub(crate) purpose: Purpose,
@@ -69,17 +70,17 @@ pub(crate) struct WorkLimits {
     pub(crate) max_term: Option<Duration>,
     /// The watchdog of the work, and its timeout.
     pub(crate) watchdog: Option<(Arc<Watchdog>, Duration)>,
-    /// For the case that the work ends with its process.
+    /// The files that store the release, in case this process dies together with its work.
     pub(crate) release_files: ReleaseFiles,
 }
 
 /// What the lease is for.
 pub(crate) enum Purpose {
     Lock(LockRequest),
-    /// Boxed: every lock would reserve its size.
+    /// Boxed, because otherwise every lock would reserve its size.
     Election(Box<ElectionRequest>),
-    /// Proves that the holder of a shard member's slot has stopped (G5). The caller needs only the new fencing token, so
-    /// the keeper releases the lease at once: a caller whose runtime is blocked would otherwise keep all others out.
+    /// Proves that the holder of a shard member's slot has stopped (G5). The caller needs only the new fencing token,
+    /// so the keeper releases the lease at once: a caller whose runtime is blocked would otherwise keep all others out.
     #[cfg_attr(not(feature = "shards"), allow(dead_code, reason = "only shards evict"))]
     Eviction,
 }
@@ -93,34 +94,35 @@ pub(crate) struct LockRequest {
     pub(crate) removed: Vec<String>,
     /// Whether the claim also removes every other additional attribute.
     pub(crate) replaces_attributes: bool,
-    /// The release deletes the record, even if the client's setting keeps records.
+    /// Whether the release deletes the record, even if the client's setting keeps records.
     pub(crate) delete_on_release: bool,
     pub(crate) reentry: Reentry,
     pub(crate) creation: Creation,
-    /// The caller wants any one of several locks.
+    /// Set if the caller wants any one of several locks, and has an acquisition for each of them.
     pub(crate) choice: Option<Arc<SharedChoice>>,
 }
 
-/// What the acquisitions of one such caller share.
+/// What the acquisitions share of a caller that wants any one of several locks.
 pub(crate) struct SharedChoice {
-    /// How many they are.
+    /// The number of those locks.
     pub(crate) locks: u8,
     pub(crate) state: watch::Sender<Choice>,
 }
 
 /// The settings that only elections have.
 pub(crate) struct ElectionRequest {
+    /// Whether one missed heartbeat ends the term (R5).
     pub(crate) first_miss_ends: bool,
     /// The longest delay of a planned end, until followers have read its announcement.
     pub(crate) notice: Duration,
     pub(crate) candidacy: Candidacy,
     /// The names under which operators can nominate this candidate, or ask it to step down (R15). An observer has none.
     pub(crate) names: Option<CandidateNames>,
-    /// How often followers are to read the record while this client holds it, at least.
+    /// The poll interval that this client asks of its followers while it leads.
     pub(crate) polled_every: Option<PollRequest>,
     pub(crate) claim_backoff: ClaimBackoff,
     pub(crate) on_drain_timeout: OnDrainTimeout,
-    /// Cancelled when the request is withdrawn, even if a caller still waits for the answer.
+    /// Cancelled when the request is withdrawn, even if a caller still waits for the reply.
     pub(crate) given_up: CancellationToken,
     /// Dropped when nothing of this request is left: no claim in flight, no lease, no release.
     pub(crate) _over: Option<CompletionGuard>,
@@ -174,7 +176,7 @@ impl AcquireRequest {
         }
     }
 
-    /// An election and an eviction treat their record as a lock with default settings does.
+    /// The settings of the lock. An election and an eviction use the default settings of a lock.
     pub(super) fn lock(&self) -> &LockRequest {
         static DEFAULT: LockRequest = LockRequest::DEFAULT;
         if let Purpose::Lock(lock) = &self.purpose { lock } else { &DEFAULT }
@@ -188,7 +190,8 @@ impl AcquireRequest {
         self.election().is_some()
     }
 
-    /// Whether this is a lock that a user has asked for, and not an election or the slot of a member of a group of shards.
+    /// Whether this is a lock that a user has asked for, and not an election or the slot of a member of a group of
+    /// shards.
     pub(super) fn is_user_lock(&self) -> bool {
         matches!(self.purpose, Purpose::Lock(_)) && self.limits.is_none()
     }
@@ -221,6 +224,7 @@ impl AcquireRequest {
         let LockRequest { takeover, reentry, creation, .. } = *self.lock();
         let choices = self.lock().choice.as_ref().map_or(1, |choice| choice.locks);
         let takes_turns = self.is_user_lock();
+
         let goal = match &self.purpose {
             Purpose::Lock(_) | Purpose::Eviction => {
                 Goal::Lock(LockGoal { takes_turns, takeover, reentry, creation, choices })
@@ -232,6 +236,7 @@ impl AcquireRequest {
                 may_lead: !matches!(election.candidacy, Candidacy::Never),
             },
         };
+
         CampaignPolicy {
             timing: settings.holder_timing(settings.timing),
             poll_interval: settings.timing.poll(),
@@ -249,11 +254,13 @@ impl AcquireRequest {
     }
 
     pub(super) fn term_policy(&self, settings: &ClientSettings) -> TermPolicy {
-        let (election, limits) = (self.election(), self.limits.as_ref());
+        let election = self.election();
+        let limits = self.limits.as_ref();
+
         TermPolicy {
             poll_interval: settings.timing.poll(),
             notice: election.map_or(Duration::ZERO, |election| election.notice),
-            // A little longer than the drain timeout: a lease whose work was dropped at the timeout is still released.
+            // The guard time is added so that the lease is still released if its work is dropped at the drain timeout.
             drain: limits.map_or(DRAIN, |limits| limits.drain).saturating_add(settings.timing.guard()),
             on_drain_timeout: election.map_or(OnDrainTimeout::LetExpire, |election| election.on_drain_timeout),
             end_at_first_miss: election.is_some_and(|election| election.first_miss_ends),
@@ -267,8 +274,8 @@ impl AcquireRequest {
     }
 }
 
-/// Receives the answer.
+/// Receives the keeper's reply to an [`AcquireRequest`].
 pub(crate) type PendingReply = oneshot::Receiver<AcquireResult>;
 
-/// `Ok(None)`: the lock is held, and [`WaitPolicy::Try`] does not wait.
+/// The keeper's reply. `Ok(None)` means that the lock is held, and that the caller only [tried](WaitPolicy::Try).
 pub(crate) type AcquireResult = Result<Option<Arc<HeldLease>>, Error>;

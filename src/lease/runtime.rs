@@ -28,17 +28,25 @@ where
 {
     ensure(&handle, Duration::ZERO)?;
     let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
+
     let kept = handle.clone();
-    // R9: the work may have to wait for a thread, for any time.
-    let thread = runtime.spawn_blocking(move || ensure(&kept, Duration::ZERO).map(|()| work(kept.clone())));
+    let thread = runtime.spawn_blocking(move || {
+        // R9: the lease is checked again, because the work may have waited a long time for this thread.
+        ensure(&kept, Duration::ZERO)?;
+        Ok(work(kept.clone()))
+    });
+
     tokio::select! { biased;
         () = cancelled => {}
         ended = thread => match ended.map_err(JoinError::try_into_panic) {
             Ok(result) => return result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime was shut down, and has cancelled the task.
             Err(Err(_)) => {}
         },
     }
+
+    // After a cancellation, `ensure` returns the error that says why the lease has ended.
     ensure(&handle, Duration::ZERO)?;
     Err(Error::new(ErrorKind::NotHeld, "the tokio runtime was shut down before the blocking work began"))
 }

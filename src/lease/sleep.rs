@@ -1,4 +1,4 @@
-//! Timers that may be off.
+//! A sleep with an optional end, for arms of `select!` that may have no timer.
 
 use crate::clock::Clock;
 use crate::protocol::Moment;

@@ -13,24 +13,27 @@ use crate::telemetry::Telemetry;
 /// What this client knows about the table.
 #[derive(Debug, Default)]
 pub(crate) struct TableState {
+    /// Whether the user accepts a global table with multi-Region eventual consistency.
     pub(crate) allow_mrec: bool,
+    /// Whether the last check with a result has found the table compatible.
     checked: AtomicBool,
-    /// Claims wait for a check.
+    /// Whether claims must wait for a check of the table.
     pending: AtomicBool,
-    /// When the first claim began to wait.
+    /// When the first claim began to wait for that check.
     pub(super) wanted_since: OnceLock<Moment>,
     /// Held during the check for a claim, so that many claims need one request.
     pub(super) checking: tokio::sync::Mutex<()>,
     /// Notified when the check for a claim has a result, so that periodic checks resume after a denial.
     pub(super) permitted: Notify,
+    /// Why the table is incompatible, if the last check with a result has found that.
     incompatible: Mutex<Option<Error>>,
     /// The attribute by which DynamoDB expires items.
     ttl: Mutex<Option<String>>,
-    /// The table was asked for that attribute, with or without success.
+    /// Set once the first request for that attribute has ended, with or without success.
     asked_for_ttl: tokio::sync::OnceCell<()>,
-    /// Why the latest question for that attribute has failed.
+    /// Why the latest request for that attribute has failed.
     ttl_failure: Mutex<Option<ErrorKind>>,
-    /// Notified of every request that the store answers.
+    /// Notified whenever the store responds to a request.
     pub(crate) store_responded: Arc<Notify>,
 }
 
@@ -40,6 +43,7 @@ pub(crate) enum TableCheck {
     Compatible,
     Incompatible,
     Denied,
+    /// The check has failed for any other reason, and shows nothing about the table.
     NoResponse,
 }
 
@@ -67,10 +71,13 @@ impl TableState {
         self.incompatible.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What a claim has to know. `has_attributes`: the record has additional ones, of which one may make it expire.
+    /// Whether a record in this table may be claimed. `has_attributes` says whether the record has additional
+    /// attributes. The table may expire items by one of those, so the claim must then know the table's TTL attribute.
     pub(super) fn verdict(&self, has_attributes: bool) -> Table<Error> {
-        let is_unchecked = self.is_pending() || has_attributes && self.lacks_expiry();
-        if is_unchecked { Table::Unchecked } else { self.obstacle().map_or(Table::Usable, Table::Unusable) }
+        if self.is_pending() || (has_attributes && self.lacks_expiry()) {
+            return Table::Unchecked;
+        }
+        self.obstacle().map_or(Table::Usable, Table::Unusable)
     }
 
     /// Whether [`learn_expiry`](Self::learn_expiry) has a request to send or to wait for.
@@ -83,8 +90,7 @@ impl TableState {
     /// AWS throttles that request early, and only additional attributes depend on it. So a start does not wait for it.
     pub(crate) async fn learn_expiry(&self, store: &Store, telemetry: &Telemetry) {
         if self.lacks_expiry() {
-            let ask = async || self.note_expiry(store.with_timeout(store.ttl_attribute()).await, telemetry);
-            self.asked_for_ttl.get_or_init(ask).await;
+            self.asked_for_ttl.get_or_init(|| self.ask_for_expiry(store, telemetry)).await;
         }
     }
 
@@ -93,12 +99,10 @@ impl TableState {
         *self.ttl_failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// No claim waits for this.
-    pub(super) async fn ask_for_expiry_again(&self, store: &Store, telemetry: &Telemetry) {
-        self.note_expiry(store.with_timeout(store.ttl_attribute()).await, telemetry);
-    }
-
-    fn note_expiry(&self, outcome: Result<Option<String>, Error>, telemetry: &Telemetry) {
+    /// Requests the attribute by which the table expires items. Claims wait for this request only if
+    /// [`learn_expiry`](Self::learn_expiry) sends it.
+    pub(super) async fn ask_for_expiry(&self, store: &Store, telemetry: &Telemetry) {
+        let outcome = store.with_timeout(store.ttl_attribute()).await;
         *self.ttl_failure.lock().unwrap_or_else(PoisonError::into_inner) = outcome.as_ref().err().map(Error::kind);
         match outcome {
             Ok(Some(attribute)) => {
@@ -115,7 +119,8 @@ impl TableState {
         self.ttl.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// An additional attribute of this name would have DynamoDB delete the record, and its fencing token with it.
+    /// Refuses the table's TTL attribute as an additional attribute, because DynamoDB would then delete the record, and
+    /// its fencing token with it.
     pub(crate) fn check_attribute(&self, name: &str) -> Result<(), Error> {
         if self.ttl.lock().unwrap_or_else(PoisonError::into_inner).as_deref() != Some(name) {
             return Ok(());
@@ -125,16 +130,17 @@ impl TableState {
         Err(Error::new(ErrorKind::InvalidInput, message))
     }
 
-    /// Stores the result of a check, if it has one.
+    /// Classifies the outcome of a check, and stores it if it shows whether the table is compatible.
     pub(crate) fn note(&self, outcome: &Result<(), Error>) -> TableCheck {
         let kind = outcome.as_ref().err().map(Error::kind);
         let check = match kind {
             None => TableCheck::Compatible,
             Some(ErrorKind::TableIncompatible) => TableCheck::Incompatible,
             Some(ErrorKind::AccessDenied) => TableCheck::Denied,
-            // A missing table, or one that is not ready, fails every other request too.
+            // This includes a table that is missing or not ready, which fails every other request too.
             Some(_) => TableCheck::NoResponse,
         };
+
         match check {
             TableCheck::Compatible | TableCheck::Incompatible => {
                 self.checked.store(check == TableCheck::Compatible, Ordering::Release);
@@ -142,7 +148,7 @@ impl TableState {
                 *self.incompatible.lock().unwrap_or_else(PoisonError::into_inner) = incompatible;
                 self.end_pending();
             }
-            // The last result stands.
+            // The result of the previous check still applies.
             TableCheck::Denied | TableCheck::NoResponse => {}
         }
         check

@@ -17,9 +17,10 @@ pub(crate) const WATCHDOG_PERIOD: Duration = Duration::from_millis(500);
 pub(crate) struct Watchdog {
     clock: Clock,
     last_fed: AtomicU64,
-    /// The same without the time of suspends, in which nobody could feed it.
+    /// The same moment as `last_fed`, in time that does not count suspends, because no task can feed the watchdog then.
     last_fed_awake: AtomicU64,
-    /// How many tasks feed it. One that is about to end may overlap with the next.
+    /// How many tasks feed the watchdog. There can be two, because a task that is about to end may overlap with the
+    /// next.
     feeding: AtomicUsize,
 }
 
@@ -31,7 +32,9 @@ impl Watchdog {
     /// Feeds the watchdog now, and then for as long as the returned future is polled. Work that blocks its thread
     /// before the first poll is noticed too. Does nothing outside of a tokio runtime.
     pub(crate) fn feed(self: &Arc<Self>) -> impl Future<Output = std::convert::Infallible> + Send + use<> {
-        let feeding = tokio::runtime::Handle::try_current().is_ok().then(|| Feeding::begin(Arc::clone(self)));
+        let has_runtime = tokio::runtime::Handle::try_current().is_ok();
+        let feeding = if has_runtime { Some(Feeding::begin(Arc::clone(self))) } else { None };
+
         async move {
             let Some(Feeding(watchdog)) = &feeding else { return std::future::pending().await };
             loop {
@@ -46,15 +49,25 @@ impl Watchdog {
         self.last_fed.store(self.clock.now().nanos(), Ordering::Release);
     }
 
-    /// `None` while no task feeds it.
-    pub(crate) fn last_fed(&self) -> Option<Moment> {
-        (self.feeding.load(Ordering::Acquire) > 0).then(|| Moment::from_nanos(self.last_fed.load(Ordering::Acquire)))
+    fn is_being_fed(&self) -> bool {
+        self.feeding.load(Ordering::Acquire) > 0
     }
 
-    /// For how long it could have been fed, and was not; `None` while no task feeds it.
+    /// When the watchdog was last fed. `None` while no task feeds it.
+    pub(crate) fn last_fed(&self) -> Option<Moment> {
+        if !self.is_being_fed() {
+            return None;
+        }
+        Some(Moment::from_nanos(self.last_fed.load(Ordering::Acquire)))
+    }
+
+    /// The time since the watchdog was last fed, without suspends. `None` while no task feeds it.
     pub(crate) fn age(&self) -> Option<Duration> {
-        let last = Moment::from_nanos(self.last_fed_awake.load(Ordering::Acquire));
-        self.last_fed().map(|_| self.clock.awake().since(last))
+        let last_fed_awake = Moment::from_nanos(self.last_fed_awake.load(Ordering::Acquire));
+        if !self.is_being_fed() {
+            return None;
+        }
+        Some(self.clock.awake().since(last_fed_awake))
     }
 }
 
@@ -63,7 +76,8 @@ struct Feeding(Arc<Watchdog>);
 
 impl Feeding {
     fn begin(watchdog: Arc<Watchdog>) -> Self {
-        // In this order, so that the keeper never finds a feeding task with an old time.
+        // The time is stored before the task is counted, so that the keeper never finds a feeding task with an old
+        // time.
         watchdog.mark_fed();
         watchdog.feeding.fetch_add(1, Ordering::AcqRel);
         Self(watchdog)

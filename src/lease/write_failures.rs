@@ -1,4 +1,5 @@
-//! Whether the writes of a lease fail. DynamoDB throttles and denies them apart from reads, so a read proves no recovery.
+//! Tracks whether the writes of a lease fail. DynamoDB throttles and denies writes apart from reads, so a successful
+//! read proves no recovery.
 
 use super::event::{FailedRequest, LeaseEvent};
 use crate::error::ErrorKind;
@@ -6,7 +7,7 @@ use crate::protocol::Moment;
 
 #[derive(Debug, Default)]
 pub(crate) struct WriteFailures {
-    /// The first failure since the last sign that writes work.
+    /// When the first write failed after the last sign that writes work.
     since: Option<Moment>,
 }
 
@@ -15,18 +16,18 @@ impl WriteFailures {
         self.since
     }
 
-    /// The table has taken the write of another process.
+    /// Forgets the failures. Call this when the table has applied a write of another process.
     pub(crate) fn end(&mut self) {
         self.since = None;
     }
 
-    /// `now` is called only for a failure.
+    /// Updates the state from an event. `now` is called only for a failure.
     pub(crate) fn note(&mut self, event: &LeaseEvent<'_>, now: impl FnOnce() -> Moment) {
         match event {
             LeaseEvent::Failed { request: FailedRequest::Heartbeat | FailedRequest::ClaimOrRelease, .. } => {
                 self.since.get_or_insert_with(now);
             }
-            // Reads fail too, so this is an outage, which ends with the first answer.
+            // Reads fail too, so this is a general outage, and any response shows its end.
             LeaseEvent::Failed { error, request: FailedRequest::Read } if error.kind() == ErrorKind::Unavailable => {
                 self.since = None;
             }
