@@ -9,7 +9,7 @@ use super::control::stopped_error;
 use super::status_receiver::status_receiver;
 use super::{Elector, LeadershipView, StatusWatch, Transitions};
 use crate::error::Error;
-use crate::status::{LeaderInfo, Role, Status, StopReason};
+use crate::status::{LeaderInfo, Status, StopReason, Transition};
 use crate::store::{Key, PastTerm};
 
 impl Elector {
@@ -88,9 +88,9 @@ impl Elector {
     ///
     /// [`transitions_from_latest`]: Self::transitions_from_latest
     pub fn transitions(&self) -> Transitions {
-        // The reader is created first. In the other order, the stream would miss a stop between the two steps.
-        let reader = self.inner.publisher.transitions();
-        let has_stopped = matches!(self.inner.publisher.latest().role, Role::Stopped(_));
+        // The status can't tell whether the reader has missed `Stopped`, because it changes after the buffer does.
+        let (latest, reader) = self.inner.publisher.transitions_from_latest();
+        let has_stopped = matches!(latest, Some(Transition::Stopped { .. }));
         Transitions::new(reader, has_stopped)
     }
 

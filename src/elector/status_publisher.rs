@@ -145,14 +145,11 @@ impl StatusPublisher {
         self.status.latest()
     }
 
-    pub(super) fn transitions(&self) -> Reader<Transition> {
-        self.transitions.get_or_init(|| TransitionBuffer::new(TRANSITION_BUFFER)).reader()
-    }
-
     /// The latest transition, and a reader of all later ones.
     pub(super) fn transitions_from_latest(&self) -> (Option<Transition>, Reader<Transition>) {
         let latest = self.latest_transition.lock();
-        (latest.clone(), self.transitions())
+        let buffer = self.transitions.get_or_init(|| TransitionBuffer::new(TRANSITION_BUFFER));
+        (latest.clone(), buffer.reader())
     }
 
     /// The latest term of this process, even if that term is over.

@@ -1,9 +1,10 @@
 //! Shutdowns that race with an election on another thread. Simulated time has only one thread.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Embedded, LockClient, ReleaseOutcome, Role, Transition};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 
 /// The response to the claim and the shutdown arrive at the same time. Neither may wait for the other forever, and the
 /// process must not continue to lead.
@@ -112,4 +113,33 @@ async fn shutdown_completes_without_polling_the_campaign() {
     tokio::time::timeout(Duration::from_secs(20), elector.shutdown()).await.unwrap();
     assert!(locks.get("e").await.unwrap().unwrap().is_released());
     run.await.unwrap();
+}
+
+/// A stream that is created while `Stopped` is published must either get that transition or be empty.
+#[tokio::test]
+async fn transitions_that_begin_during_a_shutdown_end() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
+    for round in 0..200 {
+        let elector = Elector::builder(&locks, "e").build().unwrap();
+        let (started, has_started) = std::sync::mpsc::channel();
+        let reader = std::thread::spawn({
+            let elector = elector.clone();
+            move || {
+                let mut latest_streams = VecDeque::new();
+                started.send(()).unwrap();
+                while !matches!(elector.status().latest().role, Role::Stopped(_)) {
+                    latest_streams.push_front(elector.transitions());
+                    latest_streams.truncate(100);
+                }
+                latest_streams
+            }
+        });
+        has_started.recv().unwrap();
+        elector.shutdown().await;
+
+        for stream in reader.join().unwrap() {
+            assert!(stream.count().now_or_never().is_some(), "round {round}: a stream stays open");
+        }
+    }
 }
