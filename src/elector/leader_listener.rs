@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::AbortHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::service::LeaderCallback;
 use super::status_publisher::StatusPublisher;
@@ -17,10 +18,18 @@ use crate::work::{self, Outcome};
 pub(super) struct LeaderListener(Mutex<State>);
 
 enum State {
-    /// The user has set no callback, or the elector was shut down.
+    /// The user has set no callback, or the elector was shut down before its first campaign.
     Inactive,
     NotStarted(LeaderCallback),
-    Started(JoinHandle<()>),
+    Started(Task),
+}
+
+/// The task that calls the callback. Unlike a `JoinHandle`, this lets several shutdowns wait for the task.
+#[derive(Clone)]
+struct Task {
+    handle: AbortHandle,
+    /// Fires when the task has returned or was dropped.
+    ended: CancellationToken,
 }
 
 impl LeaderListener {
@@ -47,20 +56,43 @@ impl LeaderListener {
             }
         };
 
-        let task = runtime.spawn(listen(status_watch, callback, report_failure));
-        *state = State::Started(task);
+        let ended = CancellationToken::new();
+        let signal_end_on_drop = ended.clone().drop_guard();
+        let task = runtime.spawn(async move {
+            listen(status_watch, callback, report_failure).await;
+            drop(signal_end_on_drop);
+        });
+        *state = State::Started(Task { handle: task.abort_handle(), ended });
     }
 
     /// Waits for the task, which ends by itself after the last status. Aborts the task if it takes longer than
     /// `timeout`.
     pub(super) async fn join(&self, timeout: Duration) {
-        let state = std::mem::replace(&mut *self.0.lock(), State::Inactive);
-        let State::Started(mut task) = state else { return };
+        let Some(task) = self.close() else { return };
 
-        let has_timed_out = tokio::time::timeout(timeout, &mut task).await.is_err();
-        if has_timed_out {
-            task.abort();
+        // A callback that shuts its elector down would wait for itself.
+        if tokio::task::try_id() == Some(task.handle.id()) {
+            return;
         }
+
+        let has_timed_out = tokio::time::timeout(timeout, task.ended.cancelled()).await.is_err();
+        if has_timed_out {
+            task.handle.abort();
+        }
+    }
+
+    /// Returns the task if it has started. Otherwise drops the callback, so that the task never starts.
+    fn close(&self) -> Option<Task> {
+        let mut state = self.0.lock();
+        if let State::Started(task) = &*state {
+            return Some(task.clone());
+        }
+        let unstarted = std::mem::replace(&mut *state, State::Inactive);
+
+        // The callback's destructor is user code, which must not run under the lock.
+        drop(state);
+        drop(unstarted);
+        None
     }
 }
 

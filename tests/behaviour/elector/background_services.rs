@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{
-    Demoted, Elector, EndReason, ErrorKind, Leadership, ReleaseOutcome, Role, Service, StopReason, TermEnded,
-    WorkResult,
+    Demoted, Elector, EndReason, ErrorKind, Leadership, LockClient, ReleaseOutcome, Role, Service, StopReason,
+    TermEnded, WorkResult,
 };
 use tokio::time::Instant;
 
@@ -596,4 +596,73 @@ async fn usage_warnings_are_logged_once() {
     sleep(1).await;
     assert_eq!(count("another elector"), 1, "{}", lines.text());
     drop((one, two));
+}
+
+/// An elector whose `on_leader_changed` takes a second when the leader is gone, and then writes to the log.
+async fn lead_with_slow_listener(locks: &LockClient, log: &Log) -> (Elector, Leadership) {
+    let log = log.clone();
+    let builder = Elector::builder(locks, "e").on_leader_changed(move |leader| {
+        let log = log.clone();
+        async move {
+            if leader.is_none() {
+                sleep(1_000).await;
+                log.add("returned");
+            }
+        }
+    });
+    let elector = builder.build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+    sleep(100).await;
+    (elector, leadership)
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_concurrent_shutdown_waits_for_on_leader_changed() {
+    let (locks, log) = (candidate().await, Log::default());
+    let (elector, leadership) = lead_with_slow_listener(&locks, &log).await;
+    drop(leadership);
+
+    let shut_down = async || {
+        elector.shutdown().await;
+        log.count("returned")
+    };
+    assert_eq!(tokio::join!(shut_down(), shut_down()), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_on_leader_changed_after_an_earlier_one_was_dropped() {
+    let (locks, log) = (candidate().await, Log::default());
+    let (elector, leadership) = lead_with_slow_listener(&locks, &log).await;
+    drop(leadership);
+
+    tokio::time::timeout(Duration::from_millis(500), elector.shutdown()).await.unwrap_err();
+    elector.shutdown().await;
+    assert_eq!(log.lines(), ["returned"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_in_on_leader_changed_does_not_wait_for_itself() {
+    let (locks, log) = (candidate().await, Log::default());
+    let own_elector = Arc::new(std::sync::OnceLock::<Elector>::new());
+    let builder = Elector::builder(&locks, "e").on_leader_changed({
+        let (own_elector, log) = (own_elector.clone(), log.clone());
+        move |leader| {
+            let (elector, log) = (own_elector.get().unwrap().clone(), log.clone());
+            async move {
+                if leader.is_none() {
+                    elector.shutdown().await;
+                    log.add("returned");
+                }
+            }
+        }
+    });
+    let elector = own_elector.get_or_init(|| builder.build().unwrap());
+    let leadership = elector.campaign().await.unwrap();
+    sleep(100).await;
+    drop(leadership);
+
+    let start = Instant::now();
+    elector.shutdown().await;
+    assert_eq!(log.lines(), ["returned"]);
+    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
 }
