@@ -340,7 +340,7 @@ const KEY_MISMATCH: [&str; 3] = ["does not match the schema", "Type mismatch for
 
 /// Classifies a `ValidationException`, whose reason only the server's `message` shows.
 fn by_validation_message(request: &str, message: &str) -> (ErrorKind, String) {
-    if message.contains("size") {
+    if message.contains("Item size") {
         (ErrorKind::InvalidInput, format!("{request} was refused, the record would be too large: use less data"))
     } else if KEY_MISMATCH.iter().any(|text| message.contains(text)) {
         (
@@ -507,7 +507,7 @@ mod tests {
 
     #[test]
     fn error_classification_uses_untruncated_message() {
-        let (kind, message) = by_code("x", 400, "ValidationException", &format!("{} size", "y".repeat(1_000)));
+        let (kind, message) = by_code("x", 400, "ValidationException", &format!("{} Item size", "y".repeat(1_000)));
         assert_eq!(kind, ErrorKind::InvalidInput);
         assert!(message.len() < 100, "{message}");
     }

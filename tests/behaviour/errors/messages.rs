@@ -89,3 +89,16 @@ async fn error_messages_match_documentation() {
         assert!(include_str!("../../../docs/runbook.md").contains(&row), "docs/runbook.md lacks {row}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_an_oversized_item_is_called_too_large() {
+    for (message, is_too_large) in [
+        ("Item size has exceeded the maximum allowed size", true),
+        ("Item size to update has exceeded the maximum allowed size", true),
+        ("Invalid ConditionExpression: Incorrect number of operands; operator or function: size", false),
+        ("Invalid UpdateExpression: Expression size has exceeded the maximum allowed size", false),
+    ] {
+        let error = read_error(refusal("ValidationException", message)).await;
+        assert_eq!(error.to_string().contains("the record would be too large"), is_too_large, "{error}");
+    }
+}
