@@ -8,8 +8,8 @@
 //! - A request to step down requires the fencing token of the term, no release and no earlier request.
 //! - A nomination requires the same, and the version that was read.
 //! - A nominee's acceptance requires the `id` of the nomination that it has read, no release and no earlier request.
-//! - A pause requires that the record is not paused, and that `pauseCount` is the number that was read. If the count
-//!   was read as 0, it may also be absent or damaged.
+//! - A pause requires that the record is not paused, and that `pauseCount` is the number that was read. A count that
+//!   is absent or damaged prevents no pause.
 //! - The end of a pause requires the `id` of the pause that was read.
 //!
 //! A leader renews on the condition that there is no `stepDownRequest`. So it learns of a request from a refused
@@ -89,16 +89,19 @@ impl Expression {
         expression
     }
 
-    /// Stores `pause`, on the condition that the record exists, is not paused, and has had no more than
-    /// `earlier_pauses`.
+    /// Stores `pause`, on the condition that the record exists, is not paused, and that its count of pauses is
+    /// still the one that was read as `earlier_pauses`.
     fn add_pause(&mut self, earlier_pauses: u64, pause: &Instruction) {
         self.define_name("#version", attribute::VERSION);
         self.condition.push_str("attribute_exists(#version) AND attribute_not_exists(#pause) AND ");
-        if earlier_pauses == 0 {
-            self.condition.push_str(FEWER_PAUSES);
-        } else {
-            self.condition.push_str("#pauses = :before");
-            self.define_value(":before", number(earlier_pauses));
+        match earlier_pauses {
+            0 => self.condition.push_str(FEWER_PAUSES),
+            // A fraction, or a number that is too large, is read as this value. The new count is then 0.
+            u64::MAX => self.condition.push_str("#pauses > :pauses"),
+            _ => {
+                self.condition.push_str("#pauses = :before");
+                self.define_value(":before", number(earlier_pauses));
+            }
         }
 
         self.set_instruction("#pause", attribute::PAUSE, pause);

@@ -317,7 +317,9 @@ async fn damaged_pause_count_prevents_no_pause() {
     let elector = Elector::builder(&locks, "job").build().unwrap();
     elector.campaign().await.unwrap().resign().await;
     let released = raw(&locks.engine, "job").await.unwrap();
-    for damaged in [text("many"), number(0)] {
+    let numbers =
+        ["-1", "0", "0.5", "1.5", "18446744073709551615", "1e30"].map(|count| AttributeValue::N(count.into()));
+    for damaged in numbers.into_iter().chain([text("many")]) {
         let mut item = released.clone();
         item.insert("pauseCount".into(), damaged);
         restore(&locks.engine, item).await;
