@@ -35,7 +35,7 @@ pub enum Fenced<T> {
     /// [`unless_deposed`](Self::unless_deposed).
     Deposed,
     /// Your own condition did not hold. It may have held for an earlier attempt whose response was lost, since the SDK
-    /// retries writes.
+    /// retries writes. A write is also refused if the fence's attribute in the item is no fencing token.
     Refused,
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn credentials_cache(
 ) -> CredentialsCache {
     let times = Times {
         // The last tenth of an attempt is left for signing and sending. It also lets a request that gets no credentials
-        // fail with that reason, before the attempt times out.
+        // fail with that reason, before the attempt is overdue and is sent again.
         load_wait: timing.attempt_timeout() * 9 / 10,
         request: timing.operation_timeout(),
         ask_again_after: timing.poll(),

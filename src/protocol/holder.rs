@@ -147,7 +147,7 @@ pub(crate) struct Holder {
     unsent_late_at: Moment,
     /// When the next scheduled heartbeat is due. The period counts from send to send, however long responses take.
     next_heartbeat: Moment,
-    /// How many requests have failed or were late since the last write that was applied.
+    /// How many requests have failed or were late since the last write that was applied. A release counts from 0.
     misses: u32,
     /// How many writes were refused since the last write that was applied.
     refusals: u8,

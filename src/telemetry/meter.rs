@@ -101,8 +101,8 @@ impl Meter {
         self.count(event);
     }
 
-    /// Brings the gauges of all elections, jobs and locks in line with [`GaugeState`]. This includes elections and jobs that
-    /// no longer exist, whose gauges return to 0.
+    /// Brings the gauges of all elections, jobs and locks in line with [`GaugeState`]. The gauges of an election that no
+    /// longer exists return to 0. So do those of a removed job, unless its election has ended before this call.
     pub(super) fn update_gauges(&mut self) {
         let mut elections = self.gauges.election_names();
         elections.extend(self.reported_elections.keys().cloned());

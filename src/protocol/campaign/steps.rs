@@ -71,7 +71,7 @@ pub(crate) enum CampaignStep<E> {
     /// [`preparation_failed`](super::Campaign::preparation_failed).
     ReadFence,
     /// Wait until this moment. Meanwhile test the permission to claim, with a claim whose condition cannot hold. Call
-    /// [`probe_succeeded`](super::Campaign::probe_succeeded) if the store does not deny that claim.
+    /// [`probe_succeeded`](super::Campaign::probe_succeeded) if the store refuses that claim by its condition.
     Probe(Moment),
     /// Report that only an operator can make a claim possible, and step again.
     Obstructed(Failure<E>),
