@@ -49,7 +49,7 @@ impl Clock {
     /// Creates the clock of one client under test. The clock's state is leaked, so that `Clock` can be `Copy`.
     #[cfg(feature = "test-util")]
     pub(crate) fn simulated() -> Self {
-        Self::Simulated(Box::leak(Box::new(SimulatedClock::new())))
+        Self::Simulated(Box::leak(Box::new(SimulatedClock::new(new_steady()))))
     }
 
     /// Advances the clock, but no timer, as a suspend does.

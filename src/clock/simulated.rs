@@ -28,7 +28,7 @@ struct Changes {
 }
 
 impl SimulatedClock {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(steady: Steady) -> Self {
         thread_local! {
             /// The id of this thread's runtime, and the origin of that runtime's first clock. A thread-local is enough,
             /// because tokio simulates time only on a runtime with one thread.
@@ -43,7 +43,7 @@ impl SimulatedClock {
         };
         FIRST_CLOCK.set(runtime_id.map(|id| (id, first_origin)));
 
-        Self { steady: super::new_steady(), origin, began_after: origin - first_origin, changes: Mutex::default() }
+        Self { steady, origin, began_after: origin - first_origin, changes: Mutex::default() }
     }
 
     pub(super) fn elapsed(&self) -> Duration {
