@@ -245,6 +245,9 @@ impl<'ast> Visit<'ast> for Paths<'_> {
         }
         syn::visit::visit_path(self, path);
     }
+
+    /// `pub(in path)` names a module without using it.
+    fn visit_visibility(&mut self, _: &'ast syn::Visibility) {}
 }
 
 impl Crate {
