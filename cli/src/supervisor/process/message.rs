@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
-    /// Kill the command and its descendants at this time of [`boot_time`](crate::supervisor::boot_time). Replaces the previous deadline.
+    /// Kill the command and its descendants at this time of [`boot_time`](crate::supervisor::boot_time). Replaces the
+    /// previous deadline.
     KillAt(Duration),
     /// Send this signal to the command.
     Signal(i32),
