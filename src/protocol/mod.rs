@@ -42,7 +42,7 @@
 //! Fence records, release files, crash files and deleted records each add a driver in `src/lease`: `seal.rs`,
 //! `release_file.rs`, `crash_file.rs` and `sweep.rs`.
 //!
-//! That is about 7,000 lines without tests, or 4,900 without comments too. The four options add 900 lines.
+//! That is about 8,000 lines without tests, of which 5,500 are code. The drivers of the four options add 750 lines.
 //!
 //! The code that waits has three duties that no type enforces:
 //!

@@ -1,8 +1,8 @@
 //! The steps by which a restarted process releases the lease of its crashed predecessor, before its first campaign.
 //!
 //! The predecessor has left a prepared release in a *crash file*, which stays locked while it or its children live.
-//! [`Mark`](crate::protocol::Mark) decides whether that release may be sent, and from when (R17). This module decides
-//! how long to wait. If the process gives up, the lease expires as after any crash.
+//! [`CrashFileMark`](crate::protocol::CrashFileMark) decides whether that release may be sent, and from when (R17). This
+//! module decides how long to wait. If the process gives up, the lease expires as after any crash.
 
 use std::time::Duration;
 
