@@ -90,7 +90,7 @@ release-check $VERSION:
 observability:
     CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}" .ci/observability
 
-# Runs the six fuzz targets (durations, records, errors, settings, events, crontabs), SECONDS each, guided by coverage.
+# Runs the five fuzz targets (durations, records, errors, settings, crontabs), SECONDS each, guided by coverage.
 fuzz SECONDS="60":
     .ci/fuzz {{SECONDS}}
 

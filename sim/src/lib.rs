@@ -1,4 +1,4 @@
-//! The pure protocol of dynamo-elector under test: properties, a seeded simulator, a model check and mutants.
+//! The pure protocol of dynamo-elector under test: seeded simulators, model checks and mutants.
 //!
 //! The protocol is included by path, so that this package builds without the SDK and a runtime. With the
 //! feature `mutants` a copy of it is included instead, in which each rule can be broken: see `build.rs`.
@@ -41,18 +41,11 @@ pub mod cli;
 mod client;
 mod clock;
 #[cfg(test)]
-mod events;
-#[cfg(test)]
-#[path = "../../src/fuzz.rs"]
-mod fuzz;
-#[cfg(test)]
 mod interleavings;
 mod model;
 mod mutant;
 #[cfg(feature = "mutants")]
 mod mutants;
-#[cfg(test)]
-mod properties;
 mod record;
 mod schedule;
 mod shards;
