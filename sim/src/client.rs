@@ -1,4 +1,5 @@
-//! What the simulator and the model give to a real [`Campaign`]: its client's memory, its settings, and errors.
+//! Stand-ins for the lock client around a real [`Campaign`]: the client's memory, its settings, and its errors. The
+//! simulator, the model and the tables share them.
 
 use std::time::Duration;
 
@@ -9,24 +10,34 @@ use crate::protocol::{
 };
 use crate::timing::Timing;
 
-/// The proof for a claim, as an observation of a released record issues it, or of none.
+/// The proof that allows a claim with `fencing_token`, of a released record with the version `expected`. If `expected`
+/// is `None`, the claim creates the record.
 #[allow(dead_code, reason = "the simulator needs it only in its tests")]
-pub(crate) fn claimable(expected: Option<Version>, token: u64) -> Claimable {
-    let (mut known, now) = (Observation::default(), Moment::default());
+pub(crate) fn claimable(expected: Option<Version>, fencing_token: u64) -> Claimable {
+    let mut observation = Observation::default();
+    let now = Moment::default();
+
     if let Some(version) = expected {
-        let (lease, writer, plan) = (Duration::ZERO, Writer::Ours, Plan::default());
-        let record =
-            ObservedRecord { version, lease, released: true, writer, fencing_token: None, plan, instructions: None };
-        known.observe(ReadResult::Record(record), SentAt(now), ReceivedAt(now), Consistency::Strong);
+        let record = ObservedRecord {
+            version,
+            lease: Duration::ZERO,
+            released: true,
+            writer: Writer::Ours,
+            fencing_token: None,
+            plan: Plan::default(),
+            instructions: None,
+        };
+        observation.observe(ReadResult::Record(record), SentAt(now), ReceivedAt(now), Consistency::Strong);
     }
-    known.claimable(now, Absence::Free).expect("the record is free").above(token - 1)
+
+    observation.claimable(now, Absence::Free).expect("the record is free").above(fencing_token - 1)
 }
 
-/// A request has failed.
+/// The error of a failed request, reduced to the facts that a campaign decides by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Failed {
     pub(crate) class: ClaimFailure,
-    /// No attempt at it was applied, and none will be.
+    /// Whether the store has rejected the request, so that no attempt was applied or will be.
     pub(crate) is_rejection: bool,
 }
 
@@ -50,49 +61,58 @@ impl RequestError for Failed {
 pub(crate) struct Memory {
     pub(crate) key: KnownKey<Failed>,
     pub(crate) all_keys: AllKeys,
-    /// When the lease was handed out whose release is not over.
+    /// Since when this process has held the lease. `None` once the release is over.
     held_since: Option<Moment>,
 }
 
 impl Memory {
+    /// The view of this memory that a campaign takes with each input. Every random number in it is `jitter`.
     pub(crate) fn client<'a>(&'a mut self, now: Moment, jitter: &'a f64) -> Client<'a, Failed> {
         let Self { key, all_keys, held_since } = self;
         Client { now, key, all_keys, held_since: *held_since, is_closing: false, random: jitter }
     }
 
-    /// A lease was handed out at this moment, or its release is over.
+    /// Notes when a lease was handed out, or with `None` that its release is over, and wakes the queue of callers.
     pub(crate) fn set_held(&mut self, since: Option<Moment>) {
         self.held_since = since;
         self.key.holder_changed(&mut self.all_keys);
     }
 
-    /// The store has shown the record.
-    pub(crate) fn observe(&mut self, seen: ReadResult, sent: SentAt, now: Moment, by: Consistency) -> ObserveOutcome {
-        self.key.observation.observe(seen, sent, ReceivedAt(now), by)
+    /// Caches the record that a response has shown.
+    pub(crate) fn observe(
+        &mut self,
+        seen: ReadResult,
+        sent: SentAt,
+        now: Moment,
+        consistency: Consistency,
+    ) -> ObserveOutcome {
+        self.key.observation.observe(seen, sent, ReceivedAt(now), consistency)
     }
 
-    /// A read of this campaign was answered.
+    /// Caches the result of a read, and passes it to the campaign that has asked for the read.
     pub(crate) fn read_succeeded(
         &mut self,
         campaign: &mut Campaign<Failed>,
         seen: ReadResult,
-        (sent, by): (SentAt, Consistency),
+        (sent, consistency): (SentAt, Consistency),
         now: Moment,
         jitter: f64,
     ) -> ObserveOutcome {
-        let (is_absent, is_unclear) = match &seen {
-            ReadResult::Absent => (true, false),
-            ReadResult::Malformed => (false, true),
-            ReadResult::Record(record) => (false, record.writer == Writer::Newer),
+        let is_absent = matches!(seen, ReadResult::Absent);
+        // R14: only an operator can free a malformed record, or a record of a newer format.
+        let obstacle = match &seen {
+            ReadResult::Malformed => Some(Failed::NEEDS_OPERATOR),
+            ReadResult::Record(record) if record.writer == Writer::Newer => Some(Failed::NEEDS_OPERATOR),
+            ReadResult::Record(_) | ReadResult::Absent => None,
         };
-        let outcome = self.observe(seen, sent, now, by);
-        let obstacle = is_unclear.then_some(Failed::NEEDS_OPERATOR);
+
+        let outcome = self.observe(seen, sent, now, consistency);
         campaign.read_succeeded(sent, is_absent, obstacle, &mut self.client(now, &jitter));
         outcome
     }
 }
 
-/// A campaign with default settings that waits without a limit.
+/// The policy of a campaign that has default settings and waits without a limit.
 pub(crate) fn policy(timing: Timing, holder: HolderTiming, goal: Goal) -> CampaignPolicy {
     CampaignPolicy {
         timing: holder,
@@ -115,7 +135,8 @@ pub(crate) const LOCK: LockGoal = LockGoal {
     choices: 1,
 };
 
-/// The version with this number, as a writer with this wall clock makes it.
+/// A version in the crate's format, a UUIDv7, from a writer whose wall clock shows `wall`. `number` takes the place of
+/// the random bits.
 pub(crate) fn version_at(wall: Duration, number: u64) -> Version {
     let millis = wall.as_millis();
     Version::new(format!("{:08x}-{:04x}-7000-8000-{number:012x}", millis >> 16, millis & 0xffff))

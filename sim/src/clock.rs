@@ -1,4 +1,6 @@
-//! The clock of one machine. It starts at any time, is off by some parts per million, and may stop.
+//! The clock of one simulated machine. It starts at any value, drifts by some parts per million, and may stop.
+//!
+//! *True time* is the time of the simulation, in nanoseconds. No simulated process can read it.
 
 use std::time::Duration;
 
@@ -6,51 +8,55 @@ use crate::protocol::Moment;
 
 const MILLION: u64 = 1_000_000;
 
-/// Runs at a constant rate from `since` on. Before that it stands still, because a hypervisor may have stopped it.
+/// A clock that stands still until `runs_from`, as if a hypervisor had stopped it, and then runs at a constant rate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalClock {
-    since: u64,
-    value: u64,
-    /// Nanoseconds that it counts in a million of true ones.
+    /// The true time at which the clock starts or resumes.
+    runs_from: u64,
+    /// The nanoseconds that the clock shows until `runs_from`.
+    start_value: u64,
+    /// How many nanoseconds the clock counts in a million true nanoseconds.
     rate: u64,
 }
 
 impl LocalClock {
-    pub(crate) fn new(value: u64, drift: i64) -> Self {
-        Self { since: 0, value, rate: MILLION.saturating_add_signed(drift) }
+    /// A running clock that is fast by `drift` parts per million, or slow if `drift` is negative.
+    pub(crate) fn new(start_value: u64, drift: i64) -> Self {
+        Self { runs_from: 0, start_value, rate: MILLION.saturating_add_signed(drift) }
     }
 
-    /// The time that it shows at a true time. It is exact for runs of up to an hour or two.
-    pub(crate) fn local(self, time: u64) -> Moment {
-        let run = time.saturating_sub(self.since);
-        // Computed in two parts, because the product of all of it would overflow.
-        let run = run / MILLION * self.rate + run % MILLION * self.rate / MILLION;
-        Moment::from_nanos(self.value.saturating_add(run))
+    /// The moment that the clock shows at `true_time`, rounded down to a nanosecond.
+    pub(crate) fn local(self, true_time: u64) -> Moment {
+        let elapsed = true_time.saturating_sub(self.runs_from);
+        // This is `elapsed * rate / MILLION`, in two parts because that product would overflow.
+        let counted = elapsed / MILLION * self.rate + elapsed % MILLION * self.rate / MILLION;
+        Moment::from_nanos(self.start_value.saturating_add(counted))
     }
 
-    /// The first true time at which it shows `moment`.
+    /// The first true time at which the running clock has reached `moment`.
     pub(crate) fn true_time(self, moment: Moment) -> u64 {
-        let run = moment.nanos().saturating_sub(self.value);
-        let (whole, part) = (run / self.rate, run % self.rate);
-        let run = whole.saturating_mul(MILLION).saturating_add((part * MILLION).div_ceil(self.rate));
-        self.since.saturating_add(run)
+        let counted = moment.nanos().saturating_sub(self.start_value);
+        // This is `counted * MILLION / rate`, rounded up, in two parts because that product would overflow.
+        let whole = (counted / self.rate).saturating_mul(MILLION);
+        let remainder = (counted % self.rate * MILLION).div_ceil(self.rate);
+        self.runs_from.saturating_add(whole.saturating_add(remainder))
     }
 
-    /// The true time that it takes to count this length.
+    /// How much true time passes while the running clock counts `length`.
     pub(crate) fn span(self, length: Duration) -> u64 {
-        let from = Moment::from_nanos(self.value);
-        self.true_time(from.after(length)) - self.since
+        let start = Moment::from_nanos(self.start_value);
+        self.true_time(start.after(length)) - self.runs_from
     }
 
-    /// The true time from which on it runs.
+    /// The true time at which the clock starts, or resumes after its last stop.
     pub(crate) fn runs_from(self) -> u64 {
-        self.since
+        self.runs_from
     }
 
-    /// Stops the clock until `until`, or for longer if it has stopped already.
+    /// Stops the clock from the true time `now` until `until`. An earlier stop that lasts longer stays in force.
     pub(crate) fn stop(&mut self, now: u64, until: u64) {
-        self.value = self.local(now).nanos();
-        self.since = until.max(self.since);
+        self.start_value = self.local(now).nanos();
+        self.runs_from = until.max(self.runs_from);
     }
 }
 
