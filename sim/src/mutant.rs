@@ -1,13 +1,14 @@
-//! Rules broken on purpose, to show that the tests would notice: with the feature `mutants` alone.
+//! The list of all mutants, and the switch that turns one on. A mutant breaks a rule on purpose, to show that the checks
+//! would detect such a fault. Without the feature `mutants`, all mutants are off.
 //!
-//! Rules of the core are broken in a copy of its sources, by the files of `sim/mutants/` (see `sim/build.rs`). The
-//! others are broken where the simulator has them: in its driver, its settings and its store.
+//! A rule of the core is broken by a patch in `sim/mutants/`, which `sim/build.rs` applies to a copy of the core. Any
+//! other rule is broken in the driver, the settings or the store of a simulator or model, where that code calls [`on`].
 
 /// One broken rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(dead_code, reason = "only the copy of the core names all of them")]
 pub(crate) enum Mutant {
-    // In the core: each has a file of its name.
+    // Mutants of the protocol. Each has a patch of the same name in `sim/mutants`.
     /// R1 broken: the deadline counts from the response.
     DeadlineFromResponse,
     /// R1 broken: a write with a shorter lease lowers the deadline only when it is acknowledged.
@@ -16,51 +17,52 @@ pub(crate) enum Mutant {
     FirstSeenFromSend,
     /// R2 broken: the follower's wait does not restart when the version changes.
     TimerNotReset,
-    /// R2 broken: the follower waits for a lease of its own, not for the record's.
+    /// R2 broken: the follower waits for its own configured lease, not for the lease in the record.
     OwnLease,
-    /// R3 broken: a condition names only the last acknowledged version, and itself.
+    /// R3 broken: a write's condition accepts only the last acknowledged version and the write's own version.
     StrictCondition,
     /// R4 broken: a failed condition counts as a loss although the record is this holder's.
     FailedConditionIsLoss,
-    /// R5 broken: no answer counts as success.
+    /// R5 broken: a write without a response counts as applied.
     TimeoutIsSuccess,
-    /// R6 broken: the token is not raised above the record's.
+    /// R6 broken: a claim does not raise the record's fencing token.
     TokenNotRaised,
-    /// R6 broken: the token that a third-party client has kept in the record is forgotten.
+    /// R6 broken: a candidate forgets the fencing token that a third-party client has kept in the record.
     ThirdPartyTokenForgotten,
-    /// R6 broken: a candidate seals above whatever it finds in the fence record, without renewing the lock first.
+    /// R6 broken: a candidate seals a fencing token above the one that it reads in the fence record, without first
+    /// proving by a renewal that it still holds the lease.
     SealsAboveWhatItFinds,
-    /// R6 broken: a lease is handed out before its token is sealed.
+    /// R6 broken: a lease is handed out before its fencing token is sealed.
     HandedOutUnsealed,
     /// R7 broken: the release does not wait for the work to end.
     ReleaseBeforeWorkEnds,
     /// R7 broken: the release does not wait until the user of an expired lock has noticed its end.
     ReleaseBesideHandle,
-    /// R7 broken: a lock is released within the time that its user has ensured.
+    /// R7 broken: a lock is released within the time that `ensure` has promised to its user.
     EnsuredTimeIgnored,
-    /// R7 broken: work may drain for any time.
+    /// R7 broken: a drain has no timeout.
     DrainWithoutBound,
-    /// R7 broken: a release that finds no record is over, although its claim may still create one.
+    /// R7 broken: a release that finds no record counts as done, although a late claim may still create the record.
     AbsentIsReleased,
     /// R8 broken: a late response revives a lease that is past its deadline.
     ReviveAfterDeadline,
-    /// R8 broken: a lease that is given up after its deadline ends for the user's reason.
+    /// R8 broken: a lease that is given up after its deadline ends with the user's reason, which hides the loss.
     ExpiredLeaseResigns,
     /// R8 broken: a renewal stores its deadline although the lease is over.
     EndOverwritten,
-    /// R11 broken: the next write waits until the one before is answered.
+    /// R11 broken: the next write waits for the response to the previous write.
     OneInFlight,
-    /// R11 broken: a late write is given up, and its answer with it.
+    /// R11 broken: the holder forgets a write once it is late, and ignores its response.
     LateIsGivenUp,
     /// R13 broken: a caller that leaves the queue does not wake the next one.
     NextCallerNotWoken,
     /// R13 broken: all callers of a client read and claim at once.
     QueueIgnored,
-    /// R13 broken: the earliest caller is the head, however many give up.
+    /// R13 broken: the queue always serves its earliest caller, even under an overload in which callers give up.
     EarliestCallerAlways,
-    /// R13 broken: near clients never hold back for a distant one.
+    /// R13 broken: clients with a low latency never delay their claims for a client with a high latency.
     NoOpenTurns,
-    /// R11 broken: further attempts use up the sockets of first ones.
+    /// R11 broken: resends use up the sockets that first attempts need.
     FurtherAttemptsTakeSockets,
     /// R11 broken: on a slow store a heartbeat is resent once after `p`, and then only when it is overdue.
     NoLastChance,
@@ -70,105 +72,105 @@ pub(crate) enum Mutant {
     NewerTakenOver,
     /// R15 broken: an instruction restarts the follower's wait.
     InstructionsRestartWait,
-    /// R15 broken: a request that was heard goes on refusing renewals.
+    /// R15 broken: a request to step down keeps refusing renewals after the holder has seen it.
     RequestRefusesRenewals,
-    /// R15 broken: a successor takes over a lease that is still held.
+    /// R15 broken: a nominated successor takes over a lease that is still held.
     SuccessorTakesHeldLease,
-    /// R15 broken: candidates let a successor go first for as long as it takes.
+    /// R15 broken: candidates let a nominated successor go first without a time limit.
     YieldsWithoutLimit,
 
-    // In the planner of jobs: each has a file of its name.
-    /// S1 broken: a leader that was deposed acts on the record of the next one.
+    // Mutants of the planner of jobs. Each has a patch of the same name in `sim/mutants`.
+    /// S1 broken: a leader that was deposed acts on a job record that its successor has written.
     DeposedLeaderActs,
     /// S2 broken: a run of an at-most-once job is repeated after its leader has crashed.
     InterruptedRepeated,
-    /// S2 broken: a run that an at-most-once version of the job has started is repeated.
+    /// S2 broken: a run that started as at-most-once is repeated, because a newer definition of its job allows that.
     OtherVersionIgnored,
-    /// S2 broken: the clock decides which occurrences have run.
+    /// S2 broken: the clock, not the job record, decides which occurrences have run.
     ClockDecidesWhatHasRun,
-    /// S2 broken: the record does not show that a request was served.
+    /// S2 broken: the job record does not show that an operator's trigger was served, so the trigger is served again.
     TriggerServedAgain,
-    /// S3 broken: occurrences are left out without being counted.
+    /// S3 broken: occurrences are skipped without being counted as missed.
     MissedNotCounted,
-    /// S3 broken: a new leader forgets the runs of earlier ones.
+    /// S3 broken: a new leader forgets the unfinished runs of earlier leaders.
     OpenRunsForgotten,
-    /// S3 broken: what nobody could start counts as overlapping with other runs.
+    /// S3 broken: occurrences that were due while no leader could start them are skipped as overlapping.
     BacklogForgotten,
-    /// S3 broken: occurrences are left out because a backfilled run is in progress.
+    /// S3 broken: occurrences are skipped because a backfilled run is in progress.
     BackfillPushesOut,
     /// S4 broken: after a record was deleted, a run starts beside the one in progress.
     DeletedRecordIgnored,
-    /// S4 broken: a run starts whatever else is in progress.
+    /// S4 broken: a run starts regardless of its job's overlap policy.
     OverlapIgnored,
     /// S5 broken: failed runs are tried again while their job is paused.
     RetriesWhilePaused,
-    /// S5 broken: what was due in a pause runs after it, if nobody led during the pause.
+    /// S5 broken: occurrences that were due during a pause run after the pause, if no process led meanwhile.
     UnnoticedPauseForgotten,
     /// S5 broken: runs start after the end of the term was noticed.
     StartsWhileEnding,
-    /// S6 broken: the end of a pause drops all that is due when the leader learns of it.
+    /// S6 broken: a resume drops all due occurrences, even those from outside the pause.
     ResumeDropsAll,
-    /// S6 broken: a new timetable drops all that is due, even what it has too.
+    /// S6 broken: a change of the timetable drops all due occurrences, even those that the new timetable has too.
     RescheduleDropsAll,
-    /// S6 broken: only the latest of a backlog runs, although the job wants all.
+    /// S6 broken: only the latest missed occurrence runs, although the job has `CatchUp::All`.
     BacklogCutShort,
-    /// S2 broken: a removed job forgets its runs, and starts them again when it returns.
+    /// S2 broken: a removed job forgets its runs, and starts them again when the job is added again.
     RetiresWhileRunning,
     /// S7 broken: each failure during a drain counts as an interruption.
     FailureInDrainInterrupts,
-    /// S6 broken: the wait for a drain makes an occurrence late.
+    /// S6 broken: the time that an occurrence waits for the old leader's drain counts as lateness.
     DrainMakesLate,
-    /// S4, S6 broken: a job whose name has changed with its work begins anew.
+    /// S4, S6 broken: a job whose name has changed in an edit counts as a new job, and loses its record.
     EditedJobIsNew,
     /// S8 broken: runs that an operator has cancelled go on.
     AbortIgnored,
     /// S8 broken: a cancellation also stops runs that began after it.
     AbortHitsLaterRuns,
-    /// S9 broken: a line is taken for one with other times.
+    /// S9 broken: a new crontab line inherits the record of a line with another timetable.
     OtherTimesInherit,
-    /// S9 broken: a guess passes on what operators have asked of another job.
+    /// S9 broken: a line that is only guessed to replace another job inherits operators' triggers for that job.
     GuessMovesTriggers,
-    /// S4 broken: a new line does not wait for the runs of removed ones.
+    /// S4 broken: a new crontab line does not wait for the runs of removed lines.
     NewLineDoesNotWait,
-    /// S10 broken: lines that are edited together lose what was due.
+    /// S10 broken: crontab lines that are edited together lose their due occurrences.
     GroupStartsAnew,
-    /// S2 broken: edited lines get what one of them has started.
+    /// S2 broken: crontab lines that are edited together repeat an occurrence that one of them has started.
     GroupRepeatsRuns,
-    /// S9 broken: a line that joins edited ones runs for an earlier time.
+    /// S9 broken: a crontab line that is added to a group of edited lines runs occurrences from before it existed.
     GrownGroupCatchesUp,
-    /// S6 broken: edited lines wait for runs with other times.
+    /// S6 broken: edited crontab lines wait for the runs of removed lines with another timetable.
     GroupWaitsForOthers,
-    /// S2 broken: after a rollback, a line catches up on what its edited version has run.
+    /// S2 broken: after a rollback, a crontab line catches up on occurrences that its edited version has run.
     RestoredLineCatchesUp,
-    /// S6 broken: a step of the wall clock counts before the table was asked.
+    /// S6 broken: the leader trusts a step of its wall clock before it has compared that clock with the table's.
     ClockStepTrusted,
-    /// S10 broken: the record does not show background work.
+    /// S10 broken: the job record does not show the background work that a run has left.
     BackgroundForgotten,
-    /// S10 broken: a failure is told only when the table has confirmed its write.
+    /// S10 broken: a failed run is reported only if the table confirms the write of its result.
     UnconfirmedUntold,
 
-    // In the driver, the settings or the store of the simulator and the model check.
-    /// The margin for clocks and for noticing is gone: the holder believes in the whole lease.
+    // Mutants of the driver, the settings or the store in the simulator and the model of elections.
+    /// The validity is the whole lease, without a margin for clock drift and without the guard time.
     ValidityIsLease,
-    /// The margin for clocks is gone from the hard limit.
+    /// The hard deadline has no margin for clock drift.
     NoDriftMargin,
-    /// The guard time is gone from the hard limit.
+    /// The hard deadline leaves no guard time.
     NoGuard,
     /// R3 broken: a renewal has no condition.
     UnconditionalRenew,
     /// R3 broken: a renewal's condition names the owner and no version.
     OwnerOnlyRenew,
-    /// R6 broken: the token is counted in a record that is deleted on release.
+    /// R6 broken: the fencing token is kept in a record that is deleted on release.
     TokenInDeletedRecord,
-    /// R6 broken: a leader acts with the token of the first term.
+    /// R6 broken: a leader acts with the fencing token of the first term.
     FirstTokenKept,
     /// R9 broken: the holder's clock does not count the time it was suspended.
     ClockStopsInSuspend,
     /// R9 broken: the lease counts as valid until a timer fires.
     ValidUntilTimerFires,
-    /// R9 broken: after a suspend the keeper waits for its timers.
+    /// R9 broken: after a suspend, the keeper notices a passed deadline only when its timer fires.
     NoClockComparison,
-    /// R9 broken: a follower trusts the time that the holder wrote into the record.
+    /// R9 broken: a follower trusts the wall-clock time that the holder wrote into the record.
     WallClockExpiry,
     /// I6 broken: a follower waits for one and a half leases.
     WaitsHalfAgain,
@@ -180,50 +182,49 @@ pub(crate) enum Mutant {
     PollsTwice,
     /// I7 broken: a leader renews twice as often as its timing allows.
     BeatsTwice,
-
     /// R7 broken: the lease of a dead process is released while its work still runs.
     ReleasedBeforeBurial,
-    /// R3 broken: the release of a dead process names its owner, and no versions.
+    /// R3 broken: the release for a dead process is conditional on the owner's name, not on versions.
     WillNamesOwner,
     /// R15 broken: the condition of a claim allows a paused record.
     PausedClaimed,
     /// R15 broken: the condition of a claim omits the count of pauses.
     ClaimOutlastsPause,
-    /// R15 broken: a claim leaves requests to earlier terms in the record.
+    /// R15 broken: a claim does not remove the requests to step down that were meant for earlier terms.
     RequestsKept,
     /// R15 broken: an instruction installs a new version.
     InstructionChangesVersion,
 
-    // Of schedules.
-    /// S1 broken: the record of a job is replaced whatever it is.
+    // A mutant of the store in the simulator of schedules.
+    /// S1 broken: the write of a job record has no condition.
     UnconditionalJobWrite,
 
-    // Of shards: all but the first have a file of their name.
-    /// G1 broken: a write replaces whatever map it finds.
+    // Mutants of shards. The first changes the simulated store, and each of the others has a patch in `sim/mutants`.
+    /// G1 broken: the write of the map has no condition.
     UnconditionalMapWrite,
-    /// G1 broken: a member acts on an older map.
+    /// G1 broken: a member acts on a map that is older than one that it has seen.
     AcceptsOlderMap,
-    /// G2 broken: a member takes any entry in its slot for its own.
+    /// G2 broken: a member treats the map's entry for its slot as its own, even if that entry is from another term.
     InheritsSlotEntry,
-    /// G2 broken: shards have the fencing token of the slot.
+    /// G2 broken: a shard gets the fencing token of its owner's slot, not the revision of the map.
     TokenFromSlot,
     /// G3 broken: a shard is given away while it drains.
     GivesBeforeDrain,
-    /// G4 broken: a stopped shard starts again from the same revision.
+    /// G4 broken: a shard that was stopped for a move starts again without a newer revision of the map.
     RestartsAfterUnconfirmedGive,
-    /// G4 broken: no write follows a drain if the plan has changed.
+    /// G4 broken: after a shard has drained for a move, its owner writes no map if the move is no longer needed.
     GiveNotRepeated,
-    /// G5 broken: a takeover evicts a later term of the slot.
+    /// G5 broken: the takeover of a slot evicts a member that holds that slot with a larger fencing token.
     EvictsNewerTerm,
     /// G6 broken: a member removes its entry while work drains.
     LeavesBeforeDrain,
-    /// G7 broken: a name is forgotten while it has an owner.
+    /// G7 broken: a removed shard leaves the map while it still has an owner.
     RemovesOwnedName,
-    /// G10 broken: a shard moves as soon as a surviving handle is invalid.
+    /// G10 broken: a shard whose handle has outlived its work is given away at once, instead of one lease later.
     StuckShardMovesAtOnce,
 }
 
-/// Whether this rule is broken at present.
+/// Whether a mutant is on, which it never is without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn on(_: Mutant) -> bool {
     false
@@ -245,24 +246,26 @@ mod switch {
         static ASSERTS: Cell<bool> = const { Cell::new(true) };
     }
 
-    /// Whether the core panics at a broken invariant. `sim/mutants/Unasserted.diff` makes it ask.
+    /// Whether the core should panic at a broken invariant. `sim/mutants/Unasserted.diff` adds the call to the core.
     pub(crate) fn asserts() -> bool {
         ASSERTS.get()
     }
 
+    /// Whether `mutant` is on for this thread.
     pub(crate) fn on(mutant: Mutant) -> bool {
         ACTIVE.get() == Some(mutant)
     }
 
-    /// Runs `work` on this thread with one rule broken. The core does not check itself meanwhile, so that the checks of
-    /// the simulators show what they find without its help.
+    /// Runs `work` on this thread with `mutant` on. The core's own assertions are off meanwhile, so that the checks of
+    /// the simulators must detect the mutant without them.
     pub(crate) fn run_with<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
         ASSERTS.set(false);
         run_asserted(mutant, work)
     }
 
-    /// The same, but the core checks its invariants.
+    /// Like [`run_with`], but leaves the core's assertions on.
     pub(crate) fn run_asserted<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
+        /// Resets the switches when `work` returns or panics.
         struct Restore;
         impl Drop for Restore {
             fn drop(&mut self) {
@@ -270,6 +273,7 @@ mod switch {
                 ASSERTS.set(true);
             }
         }
+
         ACTIVE.set(Some(mutant));
         let _restore = Restore;
         work()
