@@ -6,11 +6,11 @@ use crate::capacity::Workload;
 use crate::simulator::{grouped, profiles};
 use crate::timing::Timing;
 
-/// The prices of the document, for a million units.
-const WRITES: f64 = 0.625;
-const READS: f64 = 0.125;
+/// The prices that `docs/capacity.md` assumes, in dollars for a million request units.
+const WRITE_PRICE: f64 = 0.625;
+const READ_PRICE: f64 = 0.125;
 
-/// One deployment a day, and one crash a month.
+/// An election with one deployment a day, and one crash a month.
 fn typical(timing: Timing, candidates: u32) -> Workload {
     Workload::new(timing, candidates).hand_overs(30).crashes(1)
 }
@@ -20,16 +20,18 @@ fn rounded(number: f64) -> String {
     grouped(number.round_ties_even() as u64)
 }
 
-/// What one election of three candidates costs in a month.
-fn one_election((name, timing): (&str, Timing)) -> String {
+/// A row with the monthly cost of one election of three candidates.
+fn monthly_cost_row((name, timing): (&str, Timing)) -> String {
     let month = typical(timing, 3).per_month();
-    let (writes, reads, price) = (rounded(month.write_units), rounded(month.read_units), month.price(WRITES, READS));
-    let further = typical(timing, 4).per_month().price(WRITES, READS) - price;
-    format!("| `{name}()` | {writes} | {reads} | ${price:.2} | ${further:.2} |")
+    let writes = rounded(month.write_units);
+    let reads = rounded(month.read_units);
+    let price = month.price(WRITE_PRICE, READ_PRICE);
+    let extra_candidate_price = typical(timing, 4).per_month().price(WRITE_PRICE, READ_PRICE) - price;
+    format!("| `{name}()` | {writes} | {reads} | ${price:.2} | ${extra_candidate_price:.2} |")
 }
 
-/// The load of 1,000 such elections.
-fn fleet((name, timing): (&str, Timing)) -> String {
+/// A row with the load per second of 1,000 elections of three candidates.
+fn fleet_load_row((name, timing): (&str, Timing)) -> String {
     let second = typical(timing, 3).elections(1_000).over(Duration::from_secs(1));
     format!("| `{name}()` | {} | {} |", rounded(second.write_units), rounded(second.read_units))
 }
@@ -38,8 +40,8 @@ pub(crate) fn text() -> String {
     format!(
         "| Profile | Write units | Read units | Per month | Per extra candidate |\n| --- | ---: | ---: | ---: | ---: |\n{}\n\n\
          | Profile | Write units per second | Read units per second |\n| --- | ---: | ---: |\n{}\n",
-        profiles().map(one_election).join("\n"),
-        profiles().map(fleet).join("\n")
+        profiles().map(monthly_cost_row).join("\n"),
+        profiles().map(fleet_load_row).join("\n")
     )
 }
 

@@ -1,12 +1,13 @@
-//! The pure protocol of dynamo-elector under test: seeded simulators, model checks and mutants.
+//! The pure protocol of dynamo-elector under test: seeded simulators, model checks and mutants. `README.md`
+//! describes each of them.
 //!
-//! The protocol is included by path, so that this package builds without the SDK and a runtime. With the
-//! feature `mutants` a copy of it is included instead, in which each rule can be broken: see `build.rs`.
+//! The crate's sources are included by path, so that this package builds without the SDK and a runtime. With the
+//! feature `mutants`, a patched copy is included instead, in which each rule can be broken: see `build.rs`.
 
 // `cargo test --doc` ignores `doctest = false`. The examples of the included modules need the published crate.
 #![cfg(not(doctest))]
 
-// `.cargo/config.toml` switches them on for this package in every profile.
+// `.cargo/config.toml` switches debug assertions on for this package in every profile.
 #[cfg(not(debug_assertions))]
 compile_error!("the state machines check their invariants only with debug assertions");
 
@@ -16,18 +17,21 @@ compile_error!("the state machines check their invariants only with debug assert
 mod protocol;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/protocol.rs"));
+
 #[cfg(not(feature = "mutants"))]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../src/schedule/plan/mod.rs"]
 mod plan;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/plan.rs"));
+
 #[cfg(not(feature = "mutants"))]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../src/shards/plan/mod.rs"]
 mod shard_plan;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/shard_plan.rs"));
+
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
 #[allow(unexpected_cfgs, reason = "the published crate has the feature `serde`")]
 #[path = "../../src/timing.rs"]
@@ -36,6 +40,7 @@ mod timing;
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
 #[path = "../../src/cost.rs"]
 mod capacity;
+
 mod capacity_tables;
 pub mod cli;
 mod client;

@@ -1,19 +1,22 @@
-//! The simulator must notice each broken rule and margin, within some thousand seeds.
+//! The mutants that the simulator of elections must detect, each by a violation of an expected invariant.
 
 use std::fmt::Write;
 
 use crate::mutant::Mutant;
 use crate::simulator::{broken, search, swarm, threads};
 
-/// A broken rule, and the invariants that may break first: the beginnings of their messages.
+/// A mutant, and how the simulator must detect it.
 struct Expected {
     mutant: Mutant,
+    /// The number of the rule that the mutant breaks.
     rule: &'static str,
+    /// The mutant's description in the printed table.
     what: &'static str,
+    /// The message of the first violation must begin with one of these numbers of invariants or rules.
     breaks: &'static [&'static str],
 }
 
-/// Ten times as many as the slowest of them needs on average.
+/// How many seeds are searched for each mutant: ten times as many as the hardest mutant needs on average.
 const SEEDS: u64 = 30_000;
 
 macro_rules! expected {
@@ -76,12 +79,13 @@ expected! {
     "margin" "no guard time in the hard limit": NoGuard breaks "I1";
 }
 
-/// The result for one broken rule.
+/// The result of the search with one mutant.
 #[derive(Debug)]
 pub(crate) struct Detection {
     rule: &'static str,
     what: &'static str,
-    /// The first seed that breaks, and what broke in it. An error if nothing broke, or something unexpected.
+    /// The first seed with a violation, and the message of that violation. An error if no seed has a violation, or if the
+    /// first violation is not an expected one.
     found: Result<(u64, String), String>,
 }
 
@@ -102,20 +106,22 @@ fn detect(expected: &Expected) -> Detection {
     Detection { rule: expected.rule, what: expected.what, found }
 }
 
-pub(crate) fn all() -> Vec<Detection> {
+pub(crate) fn detect_all() -> Vec<Detection> {
     EXPECTED.iter().map(detect).collect()
 }
 
-pub(crate) fn text(detections: &[Detection]) -> String {
+/// Formats `detections` as a Markdown table.
+pub(crate) fn table(detections: &[Detection]) -> String {
     let mut text =
         String::from("| rule | what is broken | seeds until it shows | what shows it |\n| --- | --- | ---: | --- |\n");
     for Detection { rule, what, found } in detections {
+        // Writing to a string can't fail.
         let _ = match found {
-            Ok((seed, broke)) => {
-                let invariant = broke.split(':').next().unwrap_or_default();
+            Ok((seed, message)) => {
+                let invariant = message.split(':').next().unwrap_or_default();
                 writeln!(text, "| {rule} | {what} | {} | {invariant} |", seed + 1)
             }
-            Err(survived) => writeln!(text, "| {rule} | {what} | - | **{survived}** |"),
+            Err(problem) => writeln!(text, "| {rule} | {what} | - | **{problem}** |"),
         };
     }
     text
@@ -128,13 +134,14 @@ mod tests {
 
     #[test]
     fn simulator_detects_every_broken_rule() {
-        let detections = all();
-        println!("{}", text(&detections));
+        let detections = detect_all();
+        println!("{}", table(&detections));
         let unexpected: Vec<_> = detections.iter().filter(|detection| !detection.is_expected()).collect();
         assert!(unexpected.is_empty(), "{unexpected:#?}");
     }
 
-    /// A panic ends the run, so an assertion that fires in the oracle's seed has come first too.
+    /// The oracle is the simulator's own checks. An assertion of the core must fire in an earlier seed than the oracle, or
+    /// in the same seed. In the same seed it has come first too, because a violation would have ended the run.
     #[test]
     fn assertions_catch_broken_rules_before_the_oracle() {
         for (mutant, invariant) in [

@@ -1,15 +1,17 @@
-//! Executes what the real state machines of a node decide: its campaign, its holder and its term.
+//! The driver of a node in the model: executes the steps of its real campaign, holder and term, and checks those steps.
 
 use std::time::Duration;
 
 use super::bounds::Start;
-use super::election::{JITTER, Step};
-use super::state::{Activity, Answer, Event, Held, InFlight, Leasing, Node, Request, Rule, author, version};
+use super::election::{JITTER, Transition};
+use super::state::{
+    Activity, Event, Held, InFlight, Leasing, Node, Request, StoreResponse, Violation, WriteId, author,
+};
 use crate::client::{Failed, LOCK, Memory, policy};
 use crate::protocol::{
     Campaign, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency, EndReason, EndedTerm, Goal, Holder,
     HolderTiming, LockRelease, Loss, Moment, ObserveOutcome, OnDrainTimeout, Phase, ReadResult, ReleaseOutcome,
-    ReleasePolicy, Renewal, Response, SentAt, Step as Do, Term, TermPolicy, TermStep, WorkFailures, Write, WriteKind,
+    ReleasePolicy, Renewal, Response, SentAt, Step, Term, TermPolicy, TermStep, WorkFailures, Write, WriteKind,
 };
 use crate::record::{Instruct, holds, is_instructed, own_write};
 use crate::timing::Timing;
@@ -18,134 +20,153 @@ fn holder_timing(timing: Timing) -> HolderTiming {
     timing.holder_timing(Renewal::Scheduled)
 }
 
-/// A request of the holder has failed or is late, which concerns the campaign while it claims.
+/// Tells the campaign that a request of its holder has failed or is late. Does nothing once the lease was handed out.
 fn claim_failed(leasing: &mut Leasing, memory: &mut Memory, now: Moment) {
     if let Some(campaign) = &mut leasing.campaign {
         campaign.claim_failed(Failed::NO_ANSWER, &leasing.holder, &mut memory.client(now, &JITTER));
     }
 }
 
-impl Step<'_> {
-    /// A node receives an answer, or gives up on a request without one.
-    pub(super) fn answer(&mut self, index: usize, place: usize) {
-        let now = self.local(index);
-        let node = self.node(index);
-        let InFlight { sent, request, answer } = node.in_flight.remove(place);
-        let (memory, mut observed) = (&mut node.memory, ObserveOutcome::Same);
-        match (&mut node.activity, request, answer) {
-            (Activity::Following(campaign), Request::Read(consistency), Some(Answer::Read(seen))) => {
+impl Transition<'_> {
+    /// Ends a request of a node: passes its response to the state machines, or reports a failure if it has none.
+    pub(super) fn finish_request(&mut self, index: usize, position: usize) {
+        let now = self.local_time(index);
+        let Node { activity, memory, in_flight } = self.node(index);
+        let InFlight { sent, request, response } = in_flight.remove(position);
+
+        let mut observed = ObserveOutcome::Same;
+        match (activity, request, response) {
+            (Activity::Following(campaign), Request::Read(consistency), Some(StoreResponse::Read(seen))) => {
                 memory.read_succeeded(campaign, seen, (sent, consistency), now, JITTER);
             }
             (Activity::Following(campaign), ..) => {
                 campaign.read_failed(Failed::NO_ANSWER, &mut memory.client(now, &JITTER));
             }
-            (Activity::Leasing(leasing), Request::Write(write), Some(Answer::Write(Response::Applied))) => {
-                if let Some(own) = own_write(&write, leasing.holder.fencing_token()) {
-                    memory.observe(own, sent, now, Consistency::Strong);
+            (Activity::Leasing(leasing), Request::Write(write), Some(StoreResponse::Write(Response::Applied))) => {
+                if let Some(written) = own_write(&write, leasing.holder.fencing_token()) {
+                    memory.observe(written, sent, now, Consistency::Strong);
                 }
                 leasing.holder.on_response(&write.version, &Response::Applied, now, JITTER);
             }
-            (Activity::Leasing(leasing), Request::Write(write), Some(Answer::Write(Response::Refused(seen)))) => {
+            (
+                Activity::Leasing(leasing),
+                Request::Write(write),
+                Some(StoreResponse::Write(Response::Refused(seen))),
+            ) => {
                 observed = memory.observe(seen.clone(), sent, now, Consistency::Strong);
                 leasing.holder.on_response(&write.version, &Response::Refused(seen.clone()), now, JITTER);
-                self.judge(index, &seen, Some(&write));
+                self.check_own_version(index, &seen, Some(&write));
             }
-            (Activity::Leasing(leasing), Request::Read(_), Some(Answer::Read(seen))) => {
+            (Activity::Leasing(leasing), Request::Read(_), Some(StoreResponse::Read(seen))) => {
                 observed = memory.observe(seen.clone(), sent, now, Consistency::Strong);
                 leasing.holder.on_read(Some(&seen), now, JITTER);
-                self.judge(index, &seen, None);
+                self.check_own_version(index, &seen, None);
             }
-            (Activity::Leasing(leasing), request, _) => {
-                match request {
-                    Request::Write(write) => {
-                        leasing.holder.on_response(&write.version, &Response::Unknown, now, JITTER)
-                    }
-                    Request::Read(_) => leasing.holder.on_read(None, now, JITTER),
-                }
+            (Activity::Leasing(leasing), Request::Write(write), _) => {
+                leasing.holder.on_response(&write.version, &Response::Unknown, now, JITTER);
+                claim_failed(leasing, memory, now);
+            }
+            (Activity::Leasing(leasing), Request::Read(_), _) => {
+                leasing.holder.on_read(None, now, JITTER);
                 claim_failed(leasing, memory, now);
             }
         }
-        self.forget_settled(index);
+
+        self.abandon_settled_requests(index);
         self.step_claim(index, observed);
         self.step_term(index);
     }
 
-    /// Drops requests whose answers the holder does not need any more. They may still arrive.
-    fn forget_settled(&mut self, index: usize) {
-        let node = self.node(index);
-        let Activity::Leasing(leasing) = &node.activity else { return };
-        let holder = &leasing.holder;
-        let settled = |flight: &InFlight| match &flight.request {
-            Request::Write(write) => !holder.awaits(&write.version),
-            Request::Read(_) => !holder.awaits_read(),
-        };
-        let (gone, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut node.in_flight).into_iter().partition(settled);
-        node.in_flight = kept;
-        self.leave_in_network(gone);
-    }
-
-    /// R3 and R4, from outside: compares what an answer showed with what the holder concluded.
-    fn judge(&mut self, index: usize, seen: &ReadResult, refused: Option<&Write>) {
+    /// Checks R3 and R4 if a response has shown a holder an unreleased record that its own acquisition wrote. `refused`
+    /// is the write that this record has refused, or `None` after a read.
+    fn check_own_version(&mut self, index: usize, seen: &ReadResult, refused: Option<&Write>) {
         let Some(leasing) = self.state.nodes[index].leasing() else { return };
-        let phase = leasing.holder.phase();
-        let ReadResult::Record(found) = seen else { return };
-        let (by, write) = author(&found.version);
-        if by != leasing.acquisition || found.released {
+        let ReadResult::Record(record) = seen else { return };
+        let stored = WriteId::of(&record.version);
+        if stored.acquisition != leasing.acquisition || record.released {
             return;
         }
-        // A write can only name versions that were sent before it.
-        let refused = refused.filter(|refused| !is_instructed(refused, found));
-        let back = refused.map(|refused| author(&refused.version).1.saturating_sub(write));
-        if matches!(phase, Phase::Lost(Loss::TakenOver) | Phase::Refused | Phase::Ended(ReleaseOutcome::AlreadyGone)) {
-            self.fail(Rule::OwnEvidence);
-        } else if back.is_some_and(|back| (1..=2).contains(&back)) {
-            self.fail(Rule::OwnWrites);
+
+        // R4: the holder must not conclude from its own version that another client has the record.
+        let has_given_up = matches!(
+            leasing.holder.phase(),
+            Phase::Lost(Loss::TakenOver) | Phase::Refused | Phase::Ended(ReleaseOutcome::AlreadyGone)
+        );
+
+        // R3: a write must accept the versions of the two writes before it. It can't know the versions of later writes,
+        // and an operator's instruction may refuse it whatever the version is.
+        let is_wrongly_refused = refused.is_some_and(|write| {
+            let distance = WriteId::of(&write.version).number.saturating_sub(stored.number);
+            (1..=2).contains(&distance) && !is_instructed(write, record)
+        });
+
+        if has_given_up {
+            self.fail(Violation::GaveUpOwnRecord);
+        } else if is_wrongly_refused {
+            self.fail(Violation::RefusedByOwnWrite);
         } else {
-            self.note(Event::Settled);
+            self.note(Event::OwnVersionSeen);
         }
     }
 
-    /// A node does what its clock asks for.
+    /// Steps the state machines of a node until all of them wait.
     pub(super) fn wake(&mut self, index: usize) {
         loop {
             self.step_claim(index, ObserveOutcome::Same);
             self.step_term(index);
-            let now = self.local(index);
+
+            let now = self.local_time(index);
             let Node { activity: Activity::Leasing(leasing), memory, .. } = self.node(index) else {
-                if self.step_campaign(index, now) {
+                let has_claimed = self.step_campaign(index, now);
+                if has_claimed {
                     continue;
                 }
                 return;
             };
-            let (phase, misses) = (leasing.holder.phase(), leasing.holder.misses());
-            match leasing.holder.step(now) {
-                _ if matches!(phase, Phase::Ended(_) | Phase::Refused) => self.acquisition_over(index, None),
-                _ if leasing.holder.misses() > misses => claim_failed(leasing, memory, now),
-                Do::Send => self.write(index, now),
-                Do::Read => {
+
+            let previous_phase = leasing.holder.phase();
+            let previous_misses = leasing.holder.misses();
+            let step = leasing.holder.step(now);
+            if matches!(previous_phase, Phase::Ended(_) | Phase::Refused) {
+                self.end_acquisition(index, None);
+                continue;
+            }
+            if leasing.holder.misses() > previous_misses {
+                claim_failed(leasing, memory, now);
+                continue;
+            }
+
+            match step {
+                Step::Send => self.send_write(index, now),
+                Step::Read => {
                     leasing.holder.begin_read();
                     self.send(index, now, Request::Read(Consistency::Strong));
                 }
-                Do::Wait(_) | Do::Idle if leasing.holder.phase() != phase => {}
-                Do::Wait(_) | Do::Idle => return,
+                // The campaign or the term must react to the holder's new phase.
+                Step::Wait(_) | Step::Idle if leasing.holder.phase() != previous_phase => {}
+                Step::Wait(_) | Step::Idle => return,
             }
         }
     }
 
-    /// One step of a campaign without a claim. Returns whether it has claimed.
+    /// Executes one step of a campaign that has no claim. Returns whether that step was a claim.
     fn step_campaign(&mut self, index: usize, now: Moment) -> bool {
-        let claims_left = self.claims_left();
+        let may_claim = self.model.allows_another_claim(&self.state);
         let node = self.node(index);
         let Activity::Following(campaign) = &node.activity else { return false };
-        if !node.in_flight.is_empty() && campaign.deadline().is_none_or(|end| now < end) {
+
+        // The campaign waits for its read, but not beyond the caller's deadline.
+        if !node.in_flight.is_empty() && campaign.deadline().is_none_or(|deadline| now < deadline) {
             return false;
         }
         node.in_flight.clear();
+
+        // A copy takes the step, so that the campaign stays unchanged if the bounds allow no further claim.
         let mut campaign = campaign.clone();
         match campaign.step(&mut node.memory.client(now, &JITTER), Conditions::CLEAR) {
-            CampaignStep::Claim { .. } if !claims_left => {}
+            CampaignStep::Claim { .. } if !may_claim => {}
             CampaignStep::Claim { holder, .. } => {
-                self.claim(index, campaign, *holder);
+                self.begin_acquisition(index, campaign, *holder);
                 return true;
             }
             CampaignStep::Read { consistency, .. } => {
@@ -154,7 +175,7 @@ impl Step<'_> {
             }
             CampaignStep::Wait(_) => node.activity = Activity::Following(campaign),
             CampaignStep::Held | CampaignStep::Fail(_) => {
-                self.note(Event::TurnedAway);
+                self.note(Event::TryFailed);
                 self.begin_campaign(index, ClaimBackoff::default());
             }
             step @ (CampaignStep::CheckTable { .. }
@@ -166,129 +187,57 @@ impl Step<'_> {
         false
     }
 
-    /// Does what the campaign asks for with its claim, until it only waits for the holder.
+    /// Executes the steps of a campaign that has a claim, until the campaign waits for its holder or the claim is
+    /// decided.
     fn step_claim(&mut self, index: usize, observed: ObserveOutcome) {
-        let now = self.local(index);
+        let now = self.local_time(index);
         while self.state.nodes[index].leasing().is_some_and(|leasing| leasing.campaign.is_some()) {
             let Node { activity: Activity::Leasing(leasing), memory, .. } = self.node(index) else { return };
             let Some(campaign) = &mut leasing.campaign else { return };
+
             match campaign.step_claim(&mut leasing.holder, observed, &mut memory.client(now, &JITTER)) {
                 ClaimStep::Drive | ClaimStep::Finish => return,
-                ClaimStep::TakeBack(_) => self.forget_settled(index),
-                ClaimStep::Fail(_) => self.note(Event::TurnedAway),
+                ClaimStep::TakeBack(_) => self.abandon_settled_requests(index),
+                ClaimStep::Fail(_) => self.note(Event::TryFailed),
                 ClaimStep::HandOut => {
                     leasing.campaign = None;
                     self.hand_out(index);
                 }
                 ClaimStep::Refused | ClaimStep::TryAgain => {
                     let campaign = leasing.campaign.take();
-                    self.acquisition_over(index, campaign);
+                    self.end_acquisition(index, campaign);
                 }
-                ClaimStep::Over => self.acquisition_over(index, None),
+                ClaimStep::Over => self.end_acquisition(index, None),
                 ClaimStep::Seal { .. } => unreachable!("the model has no fence record"),
             }
         }
     }
 
     fn send(&mut self, index: usize, now: Moment, request: Request) {
-        self.node(index).in_flight.push(InFlight { sent: SentAt(now), request, answer: None });
+        self.node(index).in_flight.push(InFlight { sent: SentAt(now), request, response: None });
     }
 
-    fn claim(&mut self, index: usize, campaign: Campaign<Failed>, mut holder: Holder) {
-        self.state.claims += 1;
-        let acquisition = self.state.claims;
-        if acquisition == 1 && self.model.bounds.start == Start::HeldLong {
-            holder.set_timing(holder_timing(self.model.long));
-        }
-        let leasing = Leasing { holder, acquisition, campaign: Some(campaign), held: None, writes: 0 };
-        self.node(index).activity = Activity::Leasing(Box::new(leasing));
-    }
-
-    fn write(&mut self, index: usize, now: Moment) {
+    /// Sends the holder's next write, and checks that it is no release under running work (I5).
+    fn send_write(&mut self, index: usize, now: Moment) {
         let Some(leasing) = self.node(index).leasing_mut() else { return };
+        let version = leasing.next_version();
         leasing.writes += 1;
-        let mut write = leasing.holder.begin(SentAt(now), version(leasing.acquisition, leasing.writes));
-        // Followers poll every few milliseconds after an announced end, which makes too many states. The simulator has
-        // such ends.
+        let mut write = leasing.holder.begin(SentAt(now), version);
+        // After an announced end, followers would poll every few milliseconds, which makes too many states. The
+        // simulator covers announced ends.
         write.plan.ending = None;
-        let in_use = leasing.held.as_ref().is_some_and(|held| held.working || held.cancelled.is_none());
-        let released_under_work = write.kind == WriteKind::Release && in_use;
-        // R1: a shorter deadline is published before the write leaves.
-        let held_until = leasing.holder.held_until();
+
         if let Some(held) = &mut leasing.held {
-            held.valid_until = held_until.filter(|_| !held.is_over);
+            // R1: if the write shortens the lease, the earlier deadline is published before the write leaves.
+            held.valid_until = if held.is_over { None } else { leasing.holder.held_until() };
+
+            let is_in_use = held.is_working || held.end_reason.is_none();
+            if write.kind == WriteKind::Release && is_in_use {
+                self.fail(Violation::ReleasedDuringWork);
+            }
         }
-        if released_under_work {
-            self.fail(Rule::ReleaseUnderWork);
-        }
+
         self.send(index, now, Request::Write(Box::new(write)));
-    }
-
-    /// The holder has nothing left to do. Its campaign goes on, if there is one, or a new one begins.
-    fn acquisition_over(&mut self, index: usize, campaign: Option<Campaign<Failed>>) {
-        let (now, timing) = (self.local(index), self.model.timing);
-        self.leave_node_requests(index);
-        self.after_end(index, now);
-        if let Some(campaign) = campaign {
-            self.node(index).activity = Activity::Following(campaign);
-            return;
-        }
-        let Some(leasing) = self.state.nodes[index].leasing() else { return };
-        let reason = leasing.held.as_ref().and_then(|held| held.cancelled);
-        let backoff = reason.map_or_else(ClaimBackoff::default, |reason| {
-            let last = EndedTerm {
-                at: now,
-                reason,
-                fencing_token: leasing.holder.fencing_token(),
-                handed_off: false,
-                failures: WorkFailures::default(),
-            };
-            ClaimBackoff::after_term(last, holder_timing(timing), timing.poll(), JITTER)
-        });
-        self.begin_campaign(index, backoff);
-    }
-
-    /// R7: a refusal or a confirmed release leaves no claim that could be applied. An abandoned lease may be released at
-    /// any time.
-    fn after_end(&mut self, index: usize, now: Moment) {
-        let Some(Leasing { mut holder, acquisition, writes, held, .. }) = self.state.nodes[index].leasing().cloned()
-        else {
-            return;
-        };
-        let mut resumed = self.state.record.clone();
-        if let Some(record) = &mut resumed {
-            Instruct::Resume(record.pauses()).apply(record);
-        }
-        let is_orphan = |write: &Write| {
-            author(&write.version).0 == acquisition
-                && write.kind != WriteKind::Release
-                && holds(write, resumed.as_ref())
-        };
-        match holder.phase() {
-            Phase::Refused | Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)
-                if self.state.late.iter().any(is_orphan) =>
-            {
-                self.fail(Rule::Orphan);
-            }
-            Phase::Ended(ReleaseOutcome::Expired) if held.is_some() && self.model.bounds.faults.resigns > 0 => {
-                holder.release_late(now);
-                self.state.late.push(holder.begin(SentAt(now), version(acquisition, writes + 1)));
-            }
-            _ => {}
-        }
-    }
-
-    /// The requests of a node that is gone, or whose acquisition is over, may still arrive.
-    pub(super) fn leave_node_requests(&mut self, index: usize) {
-        let gone = std::mem::take(&mut self.node(index).in_flight);
-        self.leave_in_network(gone);
-    }
-
-    fn leave_in_network(&mut self, gone: Vec<InFlight>) {
-        for flight in gone {
-            let lost = flight.write().filter(|(_, open)| *open).map(|(write, _)| write.clone());
-            self.state.late.extend(lost);
-        }
     }
 
     fn begin_campaign(&mut self, index: usize, backoff: ClaimBackoff) {
@@ -297,133 +246,278 @@ impl Step<'_> {
         node.activity = Activity::Following(model.campaign(&mut node.memory, backoff));
     }
 
-    /// Does what the term asks for, until it asks for nothing more.
-    pub(super) fn step_term(&mut self, index: usize) {
-        let now = self.local(index);
-        let drain = self.model.drain();
-        let Some(leasing) = self.node(index).leasing_mut() else { return };
-        leasing.holder.expire(now);
-        loop {
-            let Some(leasing) = self.node(index).leasing_mut() else { return };
-            let Some(held) = &mut leasing.held else { return };
-            let act = held.term.step(&mut leasing.holder, held.work(), now);
-            let held_until = leasing.holder.held_until();
-            let over = held.is_over || held.valid_until.is_none_or(|until| now >= until);
-            if over && held_until.is_some() {
-                return self.fail(Rule::Revival);
+    fn begin_acquisition(&mut self, index: usize, campaign: Campaign<Failed>, mut holder: Holder) {
+        self.state.claims += 1;
+        let acquisition = self.state.claims;
+        if acquisition == 1 && self.model.bounds.start == Start::HeldLong {
+            holder.set_timing(holder_timing(self.model.long_timing));
+        }
+
+        let leasing = Leasing { holder, acquisition, campaign: Some(campaign), held: None, writes: 0 };
+        self.node(index).activity = Activity::Leasing(Box::new(leasing));
+    }
+
+    /// Drops a holder that has nothing left to do. The node continues with `campaign`, or else begins a new campaign.
+    fn end_acquisition(&mut self, index: usize, campaign: Option<Campaign<Failed>>) {
+        let now = self.local_time(index);
+        self.abandon_all_requests(index);
+        self.check_no_claim_is_left(index);
+        self.release_expired_lease(index, now);
+
+        if let Some(campaign) = campaign {
+            self.node(index).activity = Activity::Following(campaign);
+            return;
+        }
+
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        let end_reason = leasing.held.as_ref().and_then(|held| held.end_reason);
+        let backoff = match end_reason {
+            Some(reason) => {
+                let term = EndedTerm {
+                    at: now,
+                    reason,
+                    fencing_token: leasing.holder.fencing_token(),
+                    handed_off: false,
+                    failures: WorkFailures::default(),
+                };
+                let timing = self.model.timing;
+                ClaimBackoff::after_term(term, holder_timing(timing), timing.poll(), JITTER)
             }
-            held.valid_until = held_until;
-            match act {
-                TermStep::Cancel(reason) => {
-                    held.cancelled.get_or_insert(reason);
-                    held.is_over |= reason.is_forced();
-                    let hard = leasing.holder.hard_deadline().unwrap_or(now);
-                    held.drain_until = Some(if reason.is_forced() { hard } else { now.after(drain) });
-                    match reason {
-                        EndReason::Deadline => self.note(Event::LostByDeadline),
-                        // Only an operator can do that, and there is none here.
-                        _ if reason.is_forced() => self.fail(Rule::Exclusion),
-                        _ if over => self.fail(Rule::HiddenExpiry),
-                        _ if leasing.holder.step_down_request().is_none() => {}
-                        _ if leasing.acquisition == self.state.asked => self.note(Event::SteppedDown),
-                        _ => self.fail(Rule::NobodyAsked),
-                    }
-                }
-                TermStep::EndValidity => {
-                    held.is_over = true;
-                    // What work does after its drain timeout is its user's fault.
-                    held.working &= leasing.holder.phase() != Phase::Ended(ReleaseOutcome::Expired);
-                }
-                TermStep::Wait | TermStep::LogAbort | TermStep::Abort => {
-                    let overdue = held.drain_until.is_some_and(|until| now >= until);
-                    if overdue && held.working && Term::is_draining(&leasing.holder) {
-                        self.fail(Rule::Drain);
-                    }
-                    return self.forget_settled(index);
-                }
-            }
+            None => ClaimBackoff::default(),
+        };
+        self.begin_campaign(index, backoff);
+    }
+
+    /// R7: after a refusal or a confirmed release, the store must refuse each late claim or renewal of the acquisition.
+    /// Otherwise the record would be held although no process uses the lease.
+    fn check_no_claim_is_left(&mut self, index: usize) {
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        let is_end_confirmed = matches!(
+            leasing.holder.phase(),
+            Phase::Refused | Phase::Ended(ReleaseOutcome::Released | ReleaseOutcome::AlreadyGone)
+        );
+        if !is_end_confirmed {
+            return;
+        }
+
+        // A pause refuses claims only while it lasts, so the check uses the record as it would be after a resume.
+        let mut resumed = self.state.record.clone();
+        if let Some(record) = &mut resumed {
+            Instruct::Resume(record.pauses()).apply(record);
+        }
+
+        let would_hold_record = |write: &Write| {
+            author(&write.version) == leasing.acquisition
+                && write.kind != WriteKind::Release
+                && holds(write, resumed.as_ref())
+        };
+        if self.state.late_writes.iter().any(would_hold_record) {
+            self.fail(Violation::ClaimLeftBehind);
         }
     }
 
+    /// User code may give up an expired lease at any later time, and the crate then releases it after all. The model
+    /// adds that release to the late writes, if its bounds include resignations.
+    fn release_expired_lease(&mut self, index: usize, now: Moment) {
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        let has_expired = leasing.held.is_some() && leasing.holder.phase() == Phase::Ended(ReleaseOutcome::Expired);
+        if !has_expired || self.model.bounds.faults.resigns == 0 {
+            return;
+        }
+
+        let mut holder = leasing.holder.clone();
+        holder.release_late(now);
+        let release = holder.begin(SentAt(now), leasing.next_version());
+        self.state.late_writes.push(release);
+    }
+
+    /// Abandons the requests whose responses the holder no longer needs.
+    fn abandon_settled_requests(&mut self, index: usize) {
+        let node = self.node(index);
+        let Activity::Leasing(leasing) = &node.activity else { return };
+        let is_awaited = |flight: &InFlight| match &flight.request {
+            Request::Write(write) => leasing.holder.awaits(&write.version),
+            Request::Read(_) => leasing.holder.awaits_read(),
+        };
+
+        let (awaited, settled): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut node.in_flight).into_iter().partition(is_awaited);
+        node.in_flight = awaited;
+        self.abandon(&settled);
+    }
+
+    /// Abandons the requests of a node that has crashed, or whose acquisition is over.
+    pub(super) fn abandon_all_requests(&mut self, index: usize) {
+        let requests = std::mem::take(&mut self.node(index).in_flight);
+        self.abandon(&requests);
+    }
+
+    /// Keeps the undelivered writes among `requests` in the network, from where they may reach the store at any time.
+    fn abandon(&mut self, requests: &[InFlight]) {
+        let undelivered = requests.iter().filter_map(InFlight::undelivered_write);
+        self.state.late_writes.extend(undelivered.cloned());
+    }
+
+    /// Gives the lease to user code, whose work starts at once, and checks that its fencing token has risen (I2).
     fn hand_out(&mut self, index: usize) {
-        let timing = self.model.timing;
         let policy = TermPolicy {
-            poll_interval: timing.poll(),
+            poll_interval: self.model.timing.poll(),
             notice: Duration::ZERO,
-            drain: self.model.drain(),
+            drain: self.model.drain_timeout(),
             on_drain_timeout: OnDrainTimeout::LetExpire,
             end_at_first_miss: false,
             max_term: None,
             watchdog_timeout: None,
         };
+
         let Some(leasing) = self.node(index).leasing_mut() else { return };
-        let token = leasing.holder.fencing_token();
+        let fencing_token = leasing.holder.fencing_token();
         leasing.held = Some(Held {
-            // Nothing counts from the beginning of the term, so that terms which begin at different times are one
-            // state.
+            // No limit of this policy counts from the beginning of the term. So all terms get the same beginning, which
+            // makes fewer states.
             term: Term::new(policy, Moment::default()),
             valid_until: leasing.holder.held_until(),
             is_over: false,
-            cancelled: None,
-            working: true,
+            end_reason: None,
+            is_working: true,
             drain_until: None,
         });
         self.note(Event::HandedOut);
-        if self.state.last_token.is_some_and(|last| token <= last) {
-            self.fail(Rule::Tokens);
+
+        if self.state.last_fencing_token.is_some_and(|last| fencing_token <= last) {
+            self.fail(Violation::FencingTokenNotRaised);
         }
-        self.state.last_token = Some(token);
+        self.state.last_fencing_token = Some(fencing_token);
     }
 
-    /// The user gives the lease up.
+    /// Executes the steps of a node's term until the term waits, and checks them against R7 and R8.
+    fn step_term(&mut self, index: usize) {
+        let now = self.local_time(index);
+        let drain_timeout = self.model.drain_timeout();
+        let Some(leasing) = self.node(index).leasing_mut() else { return };
+        leasing.holder.expire(now);
+
+        loop {
+            let Some(Leasing { holder, held: Some(held), .. }) = self.node(index).leasing_mut() else { return };
+            let step = held.term.step(holder, held.work(), now);
+
+            // R8: once user code could see the lease as invalid, the holder must not publish a deadline again.
+            let was_invalid = held.is_over || held.valid_until.is_none_or(|until| now >= until);
+            if was_invalid && holder.held_until().is_some() {
+                self.fail(Violation::LeaseRevived);
+                return;
+            }
+            held.valid_until = holder.held_until();
+
+            match step {
+                TermStep::Cancel(reason) => {
+                    held.end_reason.get_or_insert(reason);
+                    if reason.is_forced() {
+                        held.is_over = true;
+                        held.drain_until = Some(holder.hard_deadline().unwrap_or(now));
+                    } else {
+                        held.drain_until = Some(now.after(drain_timeout));
+                    }
+                    self.check_end_reason(index, reason, was_invalid);
+                }
+                TermStep::EndValidity => {
+                    held.is_over = true;
+                    // Work that outlasts its drain is outside the guarantees, so the checks count it as ended.
+                    if holder.phase() == Phase::Ended(ReleaseOutcome::Expired) {
+                        held.is_working = false;
+                    }
+                }
+                TermStep::Wait | TermStep::LogAbort | TermStep::Abort => {
+                    let is_overdue = held.drain_until.is_some_and(|until| now >= until);
+                    if is_overdue && held.is_working && Term::is_draining(holder) {
+                        self.fail(Violation::DrainOverdue);
+                    }
+                    self.abandon_settled_requests(index);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Checks the reason for which a term fires its cancellation token. `was_invalid` says whether the lease had
+    /// already become invalid.
+    fn check_end_reason(&mut self, index: usize, reason: EndReason, was_invalid: bool) {
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        if reason == EndReason::Deadline {
+            self.note(Event::LostByDeadline);
+        } else if reason.is_forced() {
+            // I1: the model's operators neither release nor delete the record. So any other forced end means that
+            // another node has taken the record before this holder's deadline.
+            self.fail(Violation::Overlap);
+        } else if was_invalid {
+            // R8: a voluntary reason must not hide that the lease was lost.
+            self.fail(Violation::ExpiryHidden);
+        } else if leasing.holder.step_down_request().is_some() {
+            // I10: the request must have been meant for this term.
+            if leasing.acquisition == self.state.asked_to_step_down {
+                self.note(Event::SteppedDown);
+            } else {
+                self.fail(Violation::SteppedDownUnasked);
+            }
+        }
+    }
+
+    /// User code gives up the lease, or withdraws its claim if the lease was not handed out yet.
     pub(super) fn resign(&mut self, index: usize) {
-        let now = self.local(index);
+        let now = self.local_time(index);
         let Some(leasing) = self.node(index).leasing_mut() else { return };
         if let Some(campaign) = &mut leasing.campaign {
             campaign.withdraw();
         } else if let Some(held) = &mut leasing.held {
             held.term.leave(EndReason::Resigned, &mut leasing.holder, now);
         }
+
         self.step_claim(index, ObserveOutcome::Same);
         self.step_term(index);
     }
 
-    /// Work has ended after its token was cancelled.
+    /// The work of a node ends, after its cancellation token has fired.
     pub(super) fn end_work(&mut self, index: usize) {
-        if let Some(held) = self.node(index).leasing_mut().and_then(|leasing| leasing.held.as_mut()) {
-            held.working = false;
+        if let Some(held) = self.node(index).held_mut() {
+            held.is_working = false;
         }
         self.step_term(index);
     }
 
-    /// Work ends while another caller of the node waits. The release that may follow after all arrives at any time.
+    /// The work under a lock ends while another caller of the same node waits, whose claim may replace the release
+    /// (R7).
     pub(super) fn pass_on(&mut self, index: usize) {
         self.end_work(index);
-        let (now, timing) = (self.local(index), self.model.timing);
+
+        // The release begins on copies, so that the node stays unchanged if the release is not offered to the waiter.
+        let now = self.local_time(index);
+        let timing = self.model.timing;
         let Node { activity: Activity::Leasing(leasing), memory, .. } = self.node(index) else { return };
-        let (mut holder, mut after) = (leasing.holder.clone(), memory.clone());
-        let client = &mut after.client(now, &JITTER);
+        let mut holder = leasing.holder.clone();
+        let mut next_memory = memory.clone();
+        let client = &mut next_memory.client(now, &JITTER);
+
         let mut waiter = Campaign::new(policy(timing, holder_timing(timing), Goal::Lock(LOCK)), client);
-        let (poll, token) = (timing.poll(), Some(holder.fencing_token()));
-        let release = LockRelease::begin(
-            &mut holder,
-            ReleasePolicy { poll_interval: poll, is_plain: true, fencing_token: token },
-            client,
-        );
+        let release_policy =
+            ReleasePolicy { poll_interval: timing.poll(), is_plain: true, fencing_token: Some(holder.fencing_token()) };
+        let release = LockRelease::begin(&mut holder, release_policy, client);
         if !release.awaits_release_change() {
             return;
         }
-        // The next try takes the place of the waiter, because a queue would make too many states.
+
+        // The node's next try takes the place of the waiter, because a queue would make too many states.
         waiter.leave(client);
         release.end(ReleaseOutcome::Unknown, client);
-        *memory = after;
-        let late = holder.begin(SentAt(now), version(leasing.acquisition, leasing.writes + 1));
-        self.state.late.push(late);
+        *memory = next_memory;
+
+        // The crate may send the release after all, so the release may reach the store at any later time.
+        let late_release = holder.begin(SentAt(now), leasing.next_version());
+        self.state.late_writes.push(late_release);
         self.note(Event::PassedOn);
         self.begin_campaign(index, ClaimBackoff::default());
     }
 
-    /// Every further write promises the usual lease, beginning with a heartbeat now.
+    /// Sets a held lease back to the usual length, and asks for a heartbeat that writes this length at once.
     pub(super) fn shorten(&mut self, index: usize) {
         let timing = holder_timing(self.model.timing);
         let Some(leasing) = self.node(index).leasing_mut() else { return };

@@ -1,4 +1,4 @@
-//! The steps: what may happen next in a state, and the state that follows.
+//! The model of an election: which actions are possible in a state, and to which state each action leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,114 +7,136 @@ use stateright::{Model, Property};
 
 use super::bounds::{Bounds, Callers, Start};
 use super::properties;
-use super::state::{Acquisition, Activity, Effect, Event, Leasing, Node, Request, Rule, State};
+use super::state::{Acquisition, Activity, Effect, Event, Leasing, Node, Request, State, Violation};
 use crate::client::{Failed, LOCK, Memory, policy};
 use crate::clock::LocalClock;
 use crate::mutant::Mutant;
 use crate::protocol::{
     Campaign, CampaignPolicy, CampaignStep, CandidateNames, ClaimBackoff, Conditions, Consistency, Goal, LockGoal,
-    Moment, Phase, Renewal, Step as Do, Takeover, TermStep, WaitPolicy,
+    Moment, Phase, Renewal, Step, Takeover, TermStep, WaitPolicy,
 };
 use crate::timing::Timing;
 
-/// There are no random delays. The order of steps covers what they could change.
+/// The model needs no random delays, because it tries every order of actions, and a node may act arbitrarily late.
 pub(super) const JITTER: f64 = 0.0;
 
-/// The name of every node.
+/// The name of every node. With one name, followers are interchangeable.
 pub(super) const NAME: &str = "node";
-/// An election within its bounds, in which one rule may be broken.
+
+/// The time that every clock shows at the beginning, in nanoseconds.
+const CLOCK_ORIGIN: u64 = 1_000_000_000;
+
+/// The error that the check of exclusion allows, because it relates two clocks that each round to whole nanoseconds.
+const ROUNDING: Duration = Duration::from_nanos(2);
+
+/// An election within its bounds, optionally with a mutant.
 pub(super) struct Election {
     pub(super) bounds: Bounds,
     pub(super) timing: Timing,
-    /// The timing of the first acquisition, where it starts with a longer lease.
-    pub(super) long: Timing,
+    /// The timing of the first acquisition under [`Start::HeldLong`].
+    pub(super) long_timing: Timing,
     mutant: Option<Mutant>,
 }
 
-/// One thing that happens. Nodes are given by number, requests and other messages by their position.
+/// One atomic action. If it concerns a node, its first field is the index of that node. If it concerns a request of
+/// that node, its second field is the position in [`Node::in_flight`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// True time moves to the next instant at which a clock matters to any node.
+    /// True time moves to the next instant at which any node has a timer or a deadline.
     Advance,
-    /// A node does what its clock asks for. It may also be paused for any time instead.
+    /// A node takes the steps that are due. Time may also advance without this action, which models a paused process.
     Wake(usize),
-    /// The request of a node reaches the store.
+    /// A request reaches the store.
     Deliver(usize, usize),
-    /// The same, and a copy of it stays in the network.
+    /// A write reaches the store, and a duplicate of it stays in the network.
     DeliverOneOfTwo(usize, usize),
-    /// A read shows the state of this many writes ago.
+    /// A read reaches the store, and misses as many of the latest writes as the third field says.
     DeliverStale(usize, usize, usize),
-    /// A write that was answered reaches the store again, and only the second answer is received.
+    /// A write reaches the store a second time, as in a retry inside the SDK. The node gets only the second response.
     Retry(usize, usize),
-    /// The answer reaches its node.
+    /// A response reaches its node.
     Receive(usize, usize),
-    /// A node gives up on a request: it or its answer is lost, or late.
+    /// A node gives up on a request, because the request or its response is lost or late.
     GiveUp(usize, usize),
-    /// A write whose answer no node awaits reaches the store.
+    /// The write at this position of [`State::late_writes`] reaches the store.
     ArriveLate(usize),
+    /// A node loses its memory. Its next `Wake` is its restart.
     Crash(usize),
+    /// User code gives up its lease, or withdraws its claim.
     Resign(usize),
+    /// Work ends after its cancellation token has fired.
     WorkEnds(usize),
-    /// The same, and the next caller of the node claims the lock as if it were released.
+    /// The work under a lock ends, and the node's next caller claims the lock without waiting for a release.
     PassOn(usize),
+    /// A holder sets its lease back to the usual length.
     Shorten(usize),
     /// A valid leader sends an effect to the resource.
-    Act(usize),
-    /// An effect reaches the resource.
-    Land(usize),
+    SendEffect(usize),
+    /// The effect at this position of [`State::effects`] reaches the resource.
+    DeliverEffect(usize),
     /// An operator writes an instruction.
-    Instruct(Instructing),
+    Instruct(OperatorAction),
 }
 
-/// What an operator wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Instructing {
+pub(super) enum OperatorAction {
+    /// Asks the holder to step down.
     StepDown,
-    /// The same for a successor. All nodes have one name, so each of them is the successor.
+    /// Asks the holder to step down for a successor. All nodes have one name, so each of them is that successor.
     StepDownFor,
     Pause,
     Resume,
 }
 
-/// When a node wants to do something.
-enum Wants {
-    Now,
-    At(Moment),
-    Nothing,
+impl OperatorAction {
+    const ALL: [Self; 4] = [Self::StepDown, Self::StepDownFor, Self::Pause, Self::Resume];
 }
 
-impl Wants {
+/// When a node has its next step to take, if no response arrives first.
+enum NextWake {
+    Now,
+    At(Moment),
+    Never,
+}
+
+impl NextWake {
     fn at(moment: Option<Moment>, now: Moment) -> Self {
-        moment.map_or(Self::Nothing, |moment| if now < moment { Self::At(moment) } else { Self::Now })
+        match moment {
+            Some(moment) if now < moment => Self::At(moment),
+            Some(_) => Self::Now,
+            None => Self::Never,
+        }
     }
 }
 
 impl Election {
     pub(super) fn new(bounds: Bounds, mutant: Option<Mutant>) -> Self {
         let timing = bounds.timing().expect("bounds have a timing that is valid");
-        let long = timing.with_lease(bounds.lease * 2).expect("a longer lease is valid too");
-        Self { bounds, timing, long, mutant }
+        let long_timing = timing.with_lease(bounds.lease * 2).expect("a longer lease is valid too");
+        Self { bounds, timing, long_timing, mutant }
     }
 
+    /// The first node's clock is slow and all others are fast. That is the worst case when the first node leads: it
+    /// stops as late as possible, and the others take over as early as possible.
     fn clock(&self, index: usize) -> LocalClock {
         let drift = i64::from(self.bounds.drift);
-        LocalClock::new(ORIGIN, if index == 0 { -drift } else { drift })
+        LocalClock::new(CLOCK_ORIGIN, if index == 0 { -drift } else { drift })
     }
 
-    pub(super) fn local(&self, index: usize, time: u64) -> Moment {
-        self.clock(index).local(time)
+    pub(super) fn local_time(&self, index: usize, true_time: u64) -> Moment {
+        self.clock(index).local(true_time)
     }
 
     /// A process that has just started.
     fn new_node(&self) -> Node {
         let mut memory = Memory::default();
-        // Every node may write, so none has to probe for it.
+        // Every node has permission to write, so no node needs to test that permission first.
         memory.key.may_claim = true;
-        let activity = Activity::Following(self.campaign(&mut memory, ClaimBackoff::default()));
-        Node { memory, activity, in_flight: Vec::new() }
+        let campaign = self.campaign(&mut memory, ClaimBackoff::default());
+        Node { memory, activity: Activity::Following(campaign), in_flight: Vec::new() }
     }
 
-    /// It polls at a fixed period, and has no place in a queue. Both keep the number of states small.
+    /// A new campaign. To keep the number of states small, it polls at a fixed interval and joins no queue.
     pub(super) fn campaign(&self, memory: &mut Memory, claim_backoff: ClaimBackoff) -> Campaign<Failed> {
         let (goal, wait) = match self.bounds.callers {
             Callers::Electors => {
@@ -127,18 +149,23 @@ impl Election {
         };
         let usual = policy(self.timing, self.timing.holder_timing(Renewal::Scheduled), goal);
         let policy = CampaignPolicy { refresh: Some(usual.poll_interval), wait, ..usual };
-        // Campaigns that begin at different times are one state. Only the repetition of a throttled try counts from the
-        // beginning, and the model's store never throttles.
+
+        // All campaigns get the same beginning, which makes fewer states. Only the repetition of a throttled try counts
+        // from the beginning, and the model's store never throttles.
         Campaign::new(policy, &mut memory.client(Moment::default(), &JITTER))
     }
 
     /// How long work may drain after a voluntary end.
-    pub(super) fn drain(&self) -> Duration {
+    pub(super) fn drain_timeout(&self) -> Duration {
         self.timing.lease() / 2
     }
 
-    /// Runs `work` with the rule broken, if one is.
-    fn broken<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(super) fn allows_another_claim(&self, state: &State) -> bool {
+        state.claims < self.bounds.claims
+    }
+
+    /// Runs `work` with the model's mutant switched on, if the model has one.
+    fn with_mutant<T>(&self, work: impl FnOnce() -> T) -> T {
         match self.mutant {
             #[cfg(feature = "mutants")]
             Some(mutant) => crate::mutant::run_with(mutant, work),
@@ -146,113 +173,183 @@ impl Election {
         }
     }
 
-    fn wants(&self, state: &State, index: usize) -> Wants {
-        let (node, now) = (&state.nodes[index], self.local(index, state.now));
-        match &node.activity {
-            Activity::Following(campaign) if !node.in_flight.is_empty() => Wants::at(campaign.deadline(), now),
-            Activity::Following(campaign) => {
-                let (mut campaign, mut memory) = (campaign.clone(), node.memory.clone());
-                match campaign.step(&mut memory.client(now, &JITTER), Conditions::CLEAR) {
-                    CampaignStep::Wait(until) => Wants::at(until.into_iter().chain(campaign.deadline()).min(), now),
-                    CampaignStep::Claim { .. } if state.claims >= self.bounds.claims => Wants::Nothing,
-                    _ => Wants::Now,
-                }
-            }
-            Activity::Leasing(leasing) => wants_of_holder(leasing, now),
-        }
-    }
-
-    /// The next instant of true time at which a timer of any node fires, or a promise of any node ends.
-    fn next_instant(&self, state: &State) -> Option<u64> {
-        let guard = self.timing.guard();
-        let mut next = None;
-        let mut consider = |index: usize, moment: Moment| {
-            let at = self.clock(index).true_time(moment);
-            if at > state.now && next.is_none_or(|next| at < next) {
-                next = Some(at);
-            }
+    /// Finds out when a node must be woken, by stepping copies of its state machines.
+    fn next_wake(&self, state: &State, index: usize) -> NextWake {
+        let node = &state.nodes[index];
+        let now = self.local_time(index, state.now);
+        let campaign = match &node.activity {
+            Activity::Following(campaign) => campaign,
+            Activity::Leasing(leasing) => return next_wake_of_holder(leasing, now),
         };
-        for (index, node) in state.nodes.iter().enumerate() {
-            if let Wants::At(moment) = self.wants(state, index) {
-                consider(index, moment);
-            }
-            if let Some(leasing) = node.leasing() {
-                let working = leasing.held.as_ref().is_some_and(|held| held.working);
-                let hard = leasing.holder.hard_deadline().filter(|_| working);
-                let ends = [leasing.holder.held_until(), hard, hard.map(|hard| hard.after(guard))];
-                ends.into_iter().flatten().for_each(|moment| consider(index, moment));
-            }
-        }
-        next.filter(|next| u128::from(*next) <= self.bounds.horizon.as_nanos())
-    }
 
-    /// What may happen to the requests of a node, or to their answers.
-    fn network(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
-        for (place, flight) in state.nodes[index].in_flight.iter().enumerate() {
-            let repeats = state.left.duplicates > 0 && matches!(flight.request, Request::Write(_));
-            if flight.answer.is_some() {
-                actions.push(Action::Receive(index, place));
-                actions.extend(repeats.then_some(Action::Retry(index, place)));
-            } else {
-                actions.push(Action::Deliver(index, place));
-                actions.extend(repeats.then_some(Action::DeliverOneOfTwo(index, place)));
-                if state.left.stale > 0 && flight.request == Request::Read(Consistency::Eventual) {
-                    actions.extend((1..=state.past.len()).map(|back| Action::DeliverStale(index, place, back)));
-                }
-            }
-            actions.extend((state.left.losses > 0).then_some(Action::GiveUp(index, place)));
+        if !node.in_flight.is_empty() {
+            return NextWake::at(campaign.deadline(), now);
+        }
+
+        let mut campaign = campaign.clone();
+        let mut memory = node.memory.clone();
+        match campaign.step(&mut memory.client(now, &JITTER), Conditions::CLEAR) {
+            CampaignStep::Wait(until) => NextWake::at(earliest([until, campaign.deadline()]), now),
+            CampaignStep::Claim { .. } if !self.allows_another_claim(state) => NextWake::Never,
+            _ => NextWake::Now,
         }
     }
 
-    /// What a node, its user or its operator may do.
-    fn life(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
-        let (node, left) = (&state.nodes[index], &state.left);
-        if let Wants::Now = self.wants(state, index) {
+    /// The next instant of true time at which any node has a timer or a deadline. `None` beyond the horizon.
+    fn next_instant(&self, state: &State) -> Option<u64> {
+        let next_of_node = |index: usize| {
+            let moments = self.timers_and_deadlines(state, index).into_iter().flatten();
+            let instants = moments.map(|moment| self.clock(index).true_time(moment));
+            instants.filter(|instant| *instant > state.now).min()
+        };
+        let next = (0..state.nodes.len()).filter_map(next_of_node).min()?;
+
+        if u128::from(next) > self.bounds.horizon.as_nanos() {
+            return None;
+        }
+        Some(next)
+    }
+
+    /// The moments on a node's clock at which the node has a step to take, or at which a check changes its result.
+    fn timers_and_deadlines(&self, state: &State, index: usize) -> [Option<Moment>; 4] {
+        let timer = match self.next_wake(state, index) {
+            NextWake::At(moment) => Some(moment),
+            NextWake::Now | NextWake::Never => None,
+        };
+        let Some(leasing) = state.nodes[index].leasing() else { return [timer, None, None, None] };
+
+        let hard_deadline = if leasing.is_working() { leasing.holder.hard_deadline() } else { None };
+        let end_of_guard_time = hard_deadline.map(|deadline| deadline.after(self.timing.guard()));
+        [timer, leasing.holder.held_until(), hard_deadline, end_of_guard_time]
+    }
+
+    /// Adds the possible actions of a node, and of the user code on it.
+    fn add_node_actions(&self, state: &State, index: usize, actions: &mut Vec<Action>) {
+        let node = &state.nodes[index];
+        let faults_left = &state.faults_left;
+        if let NextWake::Now = self.next_wake(state, index) {
             actions.push(Action::Wake(index));
         }
-        actions.extend((left.crashes > 0).then_some(Action::Crash(index)));
-        let claims = node.leasing().is_some_and(|leasing| leasing.holder.phase() == Phase::Claiming);
-        actions.extend((claims && left.resigns > 0).then_some(Action::Resign(index)));
-        let (Some(leasing), Some(held)) = (node.leasing(), node.held()) else { return };
-        if leasing.holder.phase() == Phase::Holding {
-            actions.extend((left.resigns > 0).then_some(Action::Resign(index)));
-            actions.extend((left.shortenings > 0).then_some(Action::Shorten(index)));
+        if faults_left.crashes > 0 {
+            actions.push(Action::Crash(index));
         }
-        if held.working && held.cancelled.is_some() {
+
+        let Some(leasing) = node.leasing() else { return };
+        let phase = leasing.holder.phase();
+        if phase == Phase::Claiming && faults_left.resigns > 0 {
+            actions.push(Action::Resign(index));
+        }
+
+        let Some(held) = &leasing.held else { return };
+        if phase == Phase::Holding && faults_left.resigns > 0 {
+            actions.push(Action::Resign(index));
+        }
+        if phase == Phase::Holding && faults_left.shortenings > 0 {
+            actions.push(Action::Shorten(index));
+        }
+
+        if held.is_working && held.end_reason.is_some() {
             actions.push(Action::WorkEnds(index));
-            let is_draining_lock = self.bounds.callers == Callers::Tries && leasing.holder.phase() == Phase::Draining;
-            actions.extend(is_draining_lock.then_some(Action::PassOn(index)));
+            if self.bounds.callers == Callers::Tries && phase == Phase::Draining {
+                actions.push(Action::PassOn(index));
+            }
         }
-        if left.effects > 0 && held.working && node.is_valid(self.local(index, state.now)) {
-            actions.push(Action::Act(index));
+        if faults_left.effects > 0 && held.is_working && node.is_valid(self.local_time(index, state.now)) {
+            actions.push(Action::SendEffect(index));
+        }
+    }
+
+    /// Adds the instructions that would change the record.
+    fn add_operator_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.faults_left.instructions == 0 {
+            return;
+        }
+
+        for action in OperatorAction::ALL {
+            let mut trial = Transition { model: self, state: state.clone() };
+            let changes_record = trial.instruct(action);
+            if changes_record {
+                actions.push(Action::Instruct(action));
+            }
         }
     }
 }
 
-fn wants_of_holder(leasing: &Leasing, now: Moment) -> Wants {
-    if matches!(leasing.holder.phase(), Phase::Ended(_) | Phase::Refused) {
-        return Wants::Now;
-    }
-    let mut holder = leasing.holder.clone();
-    let mut term = None;
-    if let Some(held) = &leasing.held {
-        let mut next = held.term.clone();
-        if next.step(&mut holder, held.work(), now) != TermStep::Wait {
-            return Wants::Now;
+/// Adds the possible actions of the network on the requests of a node, and on their responses.
+fn add_request_actions(state: &State, index: usize, actions: &mut Vec<Action>) {
+    let faults_left = &state.faults_left;
+    for (position, flight) in state.nodes[index].in_flight.iter().enumerate() {
+        let may_duplicate = faults_left.duplicates > 0 && flight.write().is_some();
+        let may_be_stale = faults_left.stale_reads > 0 && flight.request == Request::Read(Consistency::Eventual);
+
+        if flight.response.is_some() {
+            actions.push(Action::Receive(index, position));
+            if may_duplicate {
+                actions.push(Action::Retry(index, position));
+            }
+        } else {
+            actions.push(Action::Deliver(index, position));
+            if may_duplicate {
+                actions.push(Action::DeliverOneOfTwo(index, position));
+            }
+            if may_be_stale {
+                let lags = 1..=state.past_records.len();
+                actions.extend(lags.map(|lag| Action::DeliverStale(index, position, lag)));
+            }
         }
-        term = next.wake_at(&holder, None, now);
+
+        if faults_left.losses > 0 {
+            actions.push(Action::GiveUp(index, position));
+        }
     }
-    let misses = holder.misses();
-    let until = match holder.step(now) {
-        // A claim that is late may be given up.
-        _ if holder.phase() == Phase::Claiming && holder.misses() > misses => return Wants::Now,
-        Do::Send | Do::Read => return Wants::Now,
-        Do::Wait(until) => Some(until),
-        Do::Idle => None,
-    };
+}
+
+/// Adds the arrival of each late write. Equal writes are neighbours in the sorted list, and need only one action.
+fn add_late_write_actions(state: &State, actions: &mut Vec<Action>) {
+    for (position, write) in state.late_writes.iter().enumerate() {
+        let equals_previous = position > 0 && state.late_writes[position - 1] == *write;
+        if !equals_previous {
+            actions.push(Action::ArriveLate(position));
+        }
+    }
+}
+
+/// Finds out when a node with an acquisition must be woken, by stepping copies of its term and its holder.
+fn next_wake_of_holder(leasing: &Leasing, now: Moment) -> NextWake {
+    if matches!(leasing.holder.phase(), Phase::Ended(_) | Phase::Refused) {
+        return NextWake::Now;
+    }
+
+    let mut holder = leasing.holder.clone();
+    let mut term_timer = None;
+    if let Some(held) = &leasing.held {
+        let mut term = held.term.clone();
+        let step = term.step(&mut holder, held.work(), now);
+        if step != TermStep::Wait {
+            return NextWake::Now;
+        }
+        term_timer = term.wake_at(&holder, None, now);
+    }
+
+    let previous_misses = holder.misses();
+    let step = holder.step(now);
     let is_claiming = holder.phase() == Phase::Claiming;
-    let deadline = leasing.campaign.as_ref().and_then(Campaign::deadline).filter(|_| is_claiming);
-    Wants::at(until.into_iter().chain(term).chain(deadline).min(), now)
+    // The campaign must learn of a late claim, because it may then take the claim back.
+    if is_claiming && holder.misses() > previous_misses {
+        return NextWake::Now;
+    }
+    let holder_timer = match step {
+        Step::Send | Step::Read => return NextWake::Now,
+        Step::Wait(until) => Some(until),
+        Step::Idle => None,
+    };
+
+    let caller_deadline = if is_claiming { leasing.campaign.as_ref().and_then(Campaign::deadline) } else { None };
+    NextWake::at(earliest([holder_timer, term_timer, caller_deadline]), now)
+}
+
+fn earliest<const N: usize>(moments: [Option<Moment>; N]) -> Option<Moment> {
+    moments.into_iter().flatten().min()
 }
 
 impl Model for Election {
@@ -260,193 +357,198 @@ impl Model for Election {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        self.broken(|| vec![Step::start(self).state])
+        self.with_mutant(|| vec![Transition::initial_state(self)])
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.broken.is_some() {
+        if state.violation.is_some() {
             return;
         }
-        self.broken(|| {
+
+        self.with_mutant(|| {
             for index in 0..state.nodes.len() {
-                self.network(state, index, actions);
-                self.life(state, index, actions);
+                add_request_actions(state, index, actions);
+                self.add_node_actions(state, index, actions);
             }
-            for (index, write) in state.late.iter().enumerate() {
-                if index == 0 || state.late[index - 1] != *write {
-                    actions.push(Action::ArriveLate(index));
-                }
+            add_late_write_actions(state, actions);
+            actions.extend((0..state.effects.len()).map(Action::DeliverEffect));
+            self.add_operator_actions(state, actions);
+            if self.next_instant(state).is_some() {
+                actions.push(Action::Advance);
             }
-            actions.extend((0..state.effects.len()).map(Action::Land));
-            if state.left.instructions > 0 {
-                use Instructing::{Pause, Resume, StepDown, StepDownFor};
-                let has_effect = |wanted: &Instructing| Step { model: self, state: state.clone() }.instruct(*wanted);
-                let wanted = [StepDown, StepDownFor, Pause, Resume].into_iter().filter(has_effect);
-                actions.extend(wanted.map(Action::Instruct));
-            }
-            actions.extend(self.next_instant(state).map(|_| Action::Advance));
         });
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
-        self.broken(|| {
-            let mut step = Step { model: self, state: last.clone() };
-            step.state.events = 0;
-            step.take(action);
-            step.tidy();
-            for (index, node) in step.state.nodes.iter().enumerate() {
-                if !Arc::ptr_eq(node, &last.nodes[index]) {
-                    step.state.hashes[index] = node.hash_code();
+    fn next_state(&self, previous: &State, action: Action) -> Option<State> {
+        self.with_mutant(|| {
+            let mut transition = Transition { model: self, state: previous.clone() };
+            transition.state.events = 0;
+            transition.execute(action);
+            transition.normalize();
+
+            // A node that the action has not touched is still shared with the previous state, and keeps its hash.
+            let mut state = transition.state;
+            for (index, node) in state.nodes.iter().enumerate() {
+                if !Arc::ptr_eq(node, &previous.nodes[index]) {
+                    state.node_hashes[index] = node.hash_code();
                 }
             }
-            Some(step.state)
+            Some(state)
         })
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties::all(|model: &Self, state| {
-            let nodes = state.nodes.iter().enumerate();
-            nodes.filter(|(index, node)| node.is_valid(model.local(*index, state.now))).count() <= 1
-        })
+        properties::all()
     }
 }
 
-/// A state that becomes the next one.
-pub(super) struct Step<'a> {
+/// A copy of a state, which an action changes into the next state. `driver.rs` has the methods for the nodes, and
+/// `store.rs` those for the store.
+pub(super) struct Transition<'a> {
     pub(super) model: &'a Election,
     pub(super) state: State,
 }
 
-impl<'a> Step<'a> {
-    fn start(model: &'a Election) -> Self {
+impl<'a> Transition<'a> {
+    fn initial_state(model: &'a Election) -> State {
+        let node = Arc::new(model.new_node());
         let state = State {
             now: 0,
             record: None,
-            past: Vec::new(),
+            past_records: Vec::new(),
             overwritten: Vec::new(),
-            nodes: Vec::new(),
-            hashes: Vec::new(),
-            late: Vec::new(),
+            nodes: vec![node; model.bounds.nodes],
+            node_hashes: Vec::new(),
+            late_writes: Vec::new(),
             effects: Vec::new(),
-            accepted: Effect::default(),
+            accepted_effect: Effect::default(),
             claims: 0,
-            last_token: None,
-            asked: 0,
-            left: model.bounds.faults,
-            leader_crashed: false,
+            last_fencing_token: None,
+            asked_to_step_down: 0,
+            faults_left: model.bounds.faults,
+            has_leader_crashed: false,
             events: 0,
-            broken: None,
+            violation: None,
         };
-        let mut step = Self { model, state };
-        let node = Arc::new(model.new_node());
-        step.state.nodes = vec![node; model.bounds.nodes];
+
+        let mut transition = Self { model, state };
         if model.bounds.start != Start::Cold {
-            for action in [Action::Wake(0), Action::Deliver(0, 0), Action::Receive(0, 0)].repeat(2) {
-                step.take(action);
+            // The first node wins the lease in two round trips: a read and a claim.
+            let round_trip = [Action::Wake(0), Action::Deliver(0, 0), Action::Receive(0, 0)];
+            for action in round_trip.repeat(2) {
+                transition.execute(action);
             }
         }
-        step.state.events = 0;
-        step.tidy();
-        step.state.hashes = step.state.nodes.iter().map(|node| node.hash_code()).collect();
-        step
+        transition.state.events = 0;
+        transition.normalize();
+
+        let mut state = transition.state;
+        state.node_hashes = state.nodes.iter().map(|node| node.hash_code()).collect();
+        state
     }
 
+    /// Borrows a node for a change. The node is copied first if another state shares it.
     pub(super) fn node(&mut self, index: usize) -> &mut Node {
         Arc::make_mut(&mut self.state.nodes[index])
     }
 
-    pub(super) fn local(&self, index: usize) -> Moment {
-        self.model.local(index, self.state.now)
-    }
-
-    pub(super) fn claims_left(&self) -> bool {
-        self.state.claims < self.model.bounds.claims
+    pub(super) fn local_time(&self, index: usize) -> Moment {
+        self.model.local_time(index, self.state.now)
     }
 
     pub(super) fn note(&mut self, event: Event) {
         self.state.events |= event as u16;
     }
 
-    pub(super) fn fail(&mut self, rule: Rule) {
-        self.state.broken.get_or_insert(rule);
+    /// Records a violation, unless this transition has had one already.
+    pub(super) fn fail(&mut self, violation: Violation) {
+        self.state.violation.get_or_insert(violation);
     }
 
-    fn take(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Advance => self.state.now = self.model.next_instant(&self.state).unwrap_or(self.state.now),
             Action::Wake(index) => self.wake(index),
-            Action::Deliver(index, place) => self.deliver(index, place, 0),
-            Action::DeliverOneOfTwo(index, place) => {
-                self.state.left.duplicates -= 1;
-                let copy = self.state.nodes[index].in_flight[place].write().map(|(write, _)| write.clone());
-                self.deliver(index, place, 0);
-                self.state.late.extend(copy);
+            Action::Deliver(index, position) => self.deliver(index, position, 0),
+            Action::DeliverOneOfTwo(index, position) => {
+                self.state.faults_left.duplicates -= 1;
+                let duplicate = self.state.nodes[index].in_flight[position].write().cloned();
+                self.deliver(index, position, 0);
+                self.state.late_writes.extend(duplicate);
             }
-            Action::DeliverStale(index, place, back) => {
-                self.state.left.stale -= 1;
-                self.deliver(index, place, back);
+            Action::DeliverStale(index, position, lag) => {
+                self.state.faults_left.stale_reads -= 1;
+                self.deliver(index, position, lag);
             }
-            Action::Retry(index, place) => {
-                self.state.left.duplicates -= 1;
-                self.deliver(index, place, 0);
+            Action::Retry(index, position) => {
+                self.state.faults_left.duplicates -= 1;
+                self.deliver(index, position, 0);
             }
-            Action::Receive(index, place) => self.answer(index, place),
-            Action::GiveUp(index, place) => {
-                self.state.left.losses -= 1;
-                let flight = &mut self.node(index).in_flight[place];
-                let lost = flight.write().filter(|(_, open)| *open).map(|(write, _)| write.clone());
-                flight.answer = None;
-                self.state.late.extend(lost);
-                self.answer(index, place);
+            Action::Receive(index, position) => self.finish_request(index, position),
+            Action::GiveUp(index, position) => {
+                self.state.faults_left.losses -= 1;
+                self.give_up(index, position);
             }
-            Action::ArriveLate(position) => self.arrive_late(position),
+            Action::ArriveLate(position) => self.deliver_late_write(position),
             Action::Crash(index) => {
-                self.state.left.crashes -= 1;
-                self.state.leader_crashed |= self.state.nodes[index].is_valid(self.local(index));
-                self.leave_node_requests(index);
-                // It starts again whenever it wakes.
-                *self.node(index) = self.model.new_node();
+                self.state.faults_left.crashes -= 1;
+                self.crash(index);
             }
             Action::Resign(index) => {
-                self.state.left.resigns -= 1;
+                self.state.faults_left.resigns -= 1;
                 self.resign(index);
             }
             Action::WorkEnds(index) => self.end_work(index),
             Action::PassOn(index) => self.pass_on(index),
             Action::Shorten(index) => {
-                self.state.left.shortenings -= 1;
+                self.state.faults_left.shortenings -= 1;
                 self.shorten(index);
             }
-            Action::Act(index) => {
-                self.state.left.effects -= 1;
-                self.act(index);
+            Action::SendEffect(index) => {
+                self.state.faults_left.effects -= 1;
+                self.send_effect(index);
             }
-            Action::Land(position) => self.land(position),
-            Action::Instruct(wanted) => {
-                self.state.left.instructions -= 1;
-                self.instruct(wanted);
+            Action::DeliverEffect(position) => self.deliver_effect(position),
+            Action::Instruct(operator_action) => {
+                self.state.faults_left.instructions -= 1;
+                self.instruct(operator_action);
             }
         }
     }
 
-    /// I1, as the theorem states it: no other acquisition is applied before a leader's clock shows the end of what its
-    /// work may still use, and the guard.
-    pub(super) fn check_exclusion(&mut self, by: Acquisition) {
-        let guard = self.model.timing.guard();
-        let overtaken = self.state.nodes.iter().enumerate().any(|(index, node)| {
-            let Some(leasing) = node.leasing().filter(|leasing| leasing.acquisition != by) else { return false };
-            let working = leasing.held.as_ref().is_some_and(|held| held.working);
-            let until = leasing.holder.hard_deadline().map(|hard| hard.after(guard).before(ROUNDING));
-            working && until.is_some_and(|until| self.local(index) < until)
-        });
-        if overtaken {
-            self.fail(Rule::Exclusion);
+    /// Ends a request without its response. A write that has not reached the store yet may still do so later.
+    fn give_up(&mut self, index: usize, position: usize) {
+        let flight = &mut self.node(index).in_flight[position];
+        let undelivered = flight.undelivered_write().cloned();
+        flight.response = None;
+
+        self.state.late_writes.extend(undelivered);
+        self.finish_request(index, position);
+    }
+
+    fn crash(&mut self, index: usize) {
+        if self.state.nodes[index].is_valid(self.local_time(index)) {
+            self.state.has_leader_crashed = true;
+        }
+        self.abandon_all_requests(index);
+        *self.node(index) = self.model.new_node();
+    }
+
+    /// Checks I1 as `docs/guarantees.md` states it, for a claim of `claimant` that is being applied. Every other
+    /// acquisition whose work still runs must be past its hard deadline and the guard time, on its own clock.
+    pub(super) fn check_exclusion(&mut self, claimant: Acquisition) {
+        let guard_time = self.model.timing.guard();
+        let may_still_work = |index: usize| {
+            let Some(leasing) = self.state.nodes[index].leasing() else { return false };
+            if leasing.acquisition == claimant || !leasing.is_working() {
+                return false;
+            }
+            let Some(hard_deadline) = leasing.holder.hard_deadline() else { return false };
+            self.local_time(index) < hard_deadline.after(guard_time).before(ROUNDING)
+        };
+
+        if (0..self.state.nodes.len()).any(may_still_work) {
+            self.fail(Violation::Overlap);
         }
     }
 }
-
-/// What every clock shows at the beginning.
-const ORIGIN: u64 = 1_000_000_000;
-
-/// Two clocks are compared here, and each shows whole nanoseconds.
-const ROUNDING: Duration = Duration::from_nanos(2);

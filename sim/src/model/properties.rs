@@ -1,63 +1,79 @@
-//! What must hold in every state, and what must be seen in some.
+//! The properties that must hold in every state, and the cases that some state must reach.
 
-use stateright::{Model, Property};
+use stateright::Property;
 
-use super::state::{Event, Rule, State};
+use super::election::Election;
+use super::state::{Event, State, Violation};
 
-pub(super) const EXCLUSION: &str = "I1: no acquisition is applied while the work of another may still run";
+const EXCLUSION: &str = "I1: no acquisition is applied while the work of another may still run";
 pub(super) const ONE_HOLDER: &str = "I1: at most one node is valid as the holder";
-pub(super) const TOKENS: &str = "I2: fencing tokens rise";
-pub(super) const RECURRENCE: &str = "I3: no version recurs";
-pub(super) const FENCING: &str = "I4: a resource accepts no lower token after a higher one";
-pub(super) const RELEASE: &str = "I5: no release is sent while work runs";
-pub(super) const ASKED: &str = "I10: a holder steps down only if its own term was asked to";
-pub(super) const PAUSE: &str = "I11: no paused record is claimed";
-pub(super) const OWN_WRITES: &str = "R3: no write is refused because of the writes before it of the same term";
-pub(super) const OWN_EVIDENCE: &str = "R4: no node gives up on a record of its own";
-pub(super) const DRAIN: &str = "R7: work does not drain past its bound";
-pub(super) const ORPHAN: &str = "R7: no claim can be applied after its refusal or its confirmed release";
-pub(super) const REVIVAL: &str = "R8: a lease that is over is never revived";
-pub(super) const HIDDEN_EXPIRY: &str = "R8: a lease that is given up after its deadline ends as a loss";
+const FENCING_TOKENS: &str = "I2: fencing tokens rise";
+const RECURRENCE: &str = "I3: no version recurs";
+const FENCING: &str = "I4: a resource accepts no lower token after a higher one";
+const RELEASE: &str = "I5: no release is sent while work runs";
+const STEP_DOWN: &str = "I10: a holder steps down only if its own term was asked to";
+const PAUSE: &str = "I11: no paused record is claimed";
+const OWN_WRITES: &str = "R3: no write is refused because of the writes before it of the same term";
+const OWN_RECORD: &str = "R4: no node gives up on a record of its own";
+const DRAIN: &str = "R7: work does not drain past its bound";
+const LEFTOVER_CLAIM: &str = "R7: no claim can be applied after its refusal or its confirmed release";
+const REVIVAL: &str = "R8: a lease that is over is never revived";
+const HIDDEN_EXPIRY: &str = "R8: a lease that is given up after its deadline ends as a loss";
 
-/// `at_most_one_holder` needs the clocks, which only the model has.
-pub(super) fn all<M: Model<State = State>>(at_most_one_holder: fn(&M, &State) -> bool) -> Vec<Property<M>> {
+pub(super) fn all() -> Vec<Property<Election>> {
+    let mut properties = invariants();
+    properties.extend(reachable_cases());
+    properties
+}
+
+/// Most invariants concern a transition, not a state. The transition checks them, and notes a [`Violation`] in the
+/// state that it leads to.
+fn invariants() -> Vec<Property<Election>> {
+    let always = Property::<Election>::always;
     vec![
-        Property::always(EXCLUSION, |_, state: &State| state.broken != Some(Rule::Exclusion)),
-        Property::always(ONE_HOLDER, at_most_one_holder),
-        Property::always(TOKENS, |_, state: &State| state.broken != Some(Rule::Tokens)),
-        Property::always(RECURRENCE, |_, state: &State| state.broken != Some(Rule::Recurrence)),
-        Property::always(FENCING, |_, state: &State| state.broken != Some(Rule::Fencing)),
-        Property::always(RELEASE, |_, state: &State| state.broken != Some(Rule::ReleaseUnderWork)),
-        Property::always(ASKED, |_, state: &State| state.broken != Some(Rule::NobodyAsked)),
-        Property::always(PAUSE, |_, state: &State| state.broken != Some(Rule::PauseIgnored)),
-        Property::always(OWN_WRITES, |_, state: &State| state.broken != Some(Rule::OwnWrites)),
-        Property::always(OWN_EVIDENCE, |_, state: &State| state.broken != Some(Rule::OwnEvidence)),
-        Property::always(DRAIN, |_, state: &State| state.broken != Some(Rule::Drain)),
-        Property::always(ORPHAN, |_, state: &State| state.broken != Some(Rule::Orphan)),
-        Property::always(REVIVAL, |_, state: &State| state.broken != Some(Rule::Revival)),
-        Property::always(HIDDEN_EXPIRY, |_, state: &State| state.broken != Some(Rule::HiddenExpiry)),
-        Property::sometimes("an expired lease is taken over", |_, state: &State| state.shows(Event::TakenOver)),
-        Property::sometimes("a holder loses its lease by its own clock", |_, state: &State| {
-            state.shows(Event::LostByDeadline)
+        always(EXCLUSION, |_, state| state.violation != Some(Violation::Overlap)),
+        always(ONE_HOLDER, has_at_most_one_valid_holder),
+        always(FENCING_TOKENS, |_, state| state.violation != Some(Violation::FencingTokenNotRaised)),
+        always(RECURRENCE, |_, state| state.violation != Some(Violation::VersionRecurred)),
+        always(FENCING, |_, state| state.violation != Some(Violation::EarlierTermAccepted)),
+        always(RELEASE, |_, state| state.violation != Some(Violation::ReleasedDuringWork)),
+        always(STEP_DOWN, |_, state| state.violation != Some(Violation::SteppedDownUnasked)),
+        always(PAUSE, |_, state| state.violation != Some(Violation::ClaimedWhilePaused)),
+        always(OWN_WRITES, |_, state| state.violation != Some(Violation::RefusedByOwnWrite)),
+        always(OWN_RECORD, |_, state| state.violation != Some(Violation::GaveUpOwnRecord)),
+        always(DRAIN, |_, state| state.violation != Some(Violation::DrainOverdue)),
+        always(LEFTOVER_CLAIM, |_, state| state.violation != Some(Violation::ClaimLeftBehind)),
+        always(REVIVAL, |_, state| state.violation != Some(Violation::LeaseRevived)),
+        always(HIDDEN_EXPIRY, |_, state| state.violation != Some(Violation::ExpiryHidden)),
+    ]
+}
+
+fn has_at_most_one_valid_holder(model: &Election, state: &State) -> bool {
+    let nodes = state.nodes.iter().enumerate();
+    let valid_holders = nodes.filter(|(index, node)| node.is_valid(model.local_time(*index, state.now)));
+    valid_holders.count() <= 1
+}
+
+/// Each test names the cases that its bounds must reach.
+fn reachable_cases() -> Vec<Property<Election>> {
+    let sometimes = Property::<Election>::sometimes;
+    vec![
+        sometimes("an expired lease is taken over", |_, state| state.shows(Event::TakenOver)),
+        sometimes("a holder loses its lease by its own clock", |_, state| state.shows(Event::LostByDeadline)),
+        sometimes("a write follows one of its own whose response was lost", |_, state| {
+            state.shows(Event::UnconfirmedWriteReplaced)
         }),
-        Property::sometimes("a write follows one of its own whose response was lost", |_, state: &State| {
-            state.shows(Event::Adopted)
+        sometimes("a late or repeated write is refused", |_, state| state.shows(Event::LateRefused)),
+        sometimes("a late or repeated write is applied", |_, state| state.shows(Event::LateApplied)),
+        sometimes("a released record is claimed", |_, state| state.shows(Event::ClaimedAfterRelease)),
+        sometimes("a leader that crashed is followed by another", |_, state| {
+            state.has_leader_crashed && state.shows(Event::HandedOut)
         }),
-        Property::sometimes("a late or repeated write is refused", |_, state: &State| state.shows(Event::LateRefused)),
-        Property::sometimes("a late or repeated write is applied", |_, state: &State| state.shows(Event::LateApplied)),
-        Property::sometimes("a released record is claimed", |_, state: &State| state.shows(Event::ClaimedAfterRelease)),
-        Property::sometimes("a leader that crashed is followed by another", |_, state: &State| {
-            state.leader_crashed && state.shows(Event::HandedOut)
-        }),
-        Property::sometimes("the record resolves writes without an answer", |_, state: &State| {
-            state.shows(Event::Settled)
-        }),
-        Property::sometimes("a holder steps down for an operator", |_, state: &State| state.shows(Event::SteppedDown)),
-        Property::sometimes("a try ends without the lock", |_, state: &State| state.shows(Event::TurnedAway)),
-        Property::sometimes("a lock is passed on", |_, state: &State| state.shows(Event::PassedOn)),
-        Property::sometimes("a paused record is resumed", |_, state: &State| state.shows(Event::Resumed)),
-        Property::sometimes("an effect of an earlier leader is fenced off", |_, state: &State| {
-            state.shows(Event::FencedOff)
-        }),
+        sometimes("the record resolves writes without an answer", |_, state| state.shows(Event::OwnVersionSeen)),
+        sometimes("a holder steps down for an operator", |_, state| state.shows(Event::SteppedDown)),
+        sometimes("a try ends without the lock", |_, state| state.shows(Event::TryFailed)),
+        sometimes("a lock is passed on", |_, state| state.shows(Event::PassedOn)),
+        sometimes("a paused record is resumed", |_, state| state.shows(Event::Resumed)),
+        sometimes("an effect of an earlier leader is fenced off", |_, state| state.shows(Event::FencedOff)),
     ]
 }

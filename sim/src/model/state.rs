@@ -1,4 +1,5 @@
-//! A state: the real state machines of each node, the record, what is in flight, and what may still happen.
+//! A state of the model: the real state machines of each node, the record, the messages in flight, and the faults that
+//! may still happen.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -10,45 +11,65 @@ use crate::protocol::{
     Work, Write,
 };
 
-/// One acquisition of one node, numbered in the order in which they began. Part of every version that it writes.
+/// The number of an acquisition. The acquisitions of all nodes are numbered from 1, in the order in which they began.
 pub(super) type Acquisition = u8;
 
-/// A version names the acquisition and the number of its write.
-pub(super) fn version(author: Acquisition, write: u8) -> Version {
-    Version::new(format!("{author}.{write}"))
+/// The content of a version in the model. Real versions are random; these tell the checks which write made them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WriteId {
+    pub(super) acquisition: Acquisition,
+    /// The writes of each acquisition are numbered from 1.
+    pub(super) number: u8,
 }
 
-/// The acquisition and the number of a write.
-pub(super) fn author(version: &Version) -> (Acquisition, u8) {
-    let parts = version.as_str().split_once('.');
-    parts.and_then(|(author, write)| Some((author.parse().ok()?, write.parse().ok()?))).unwrap_or_default()
+impl WriteId {
+    pub(super) fn of(version: &Version) -> Self {
+        Self::parse(version.as_str()).unwrap_or_default()
+    }
+
+    fn parse(version: &str) -> Option<Self> {
+        let (acquisition, number) = version.split_once('.')?;
+        Some(Self { acquisition: acquisition.parse().ok()?, number: number.parse().ok()? })
+    }
+
+    pub(super) fn version(self) -> Version {
+        Version::new(format!("{}.{}", self.acquisition, self.number))
+    }
 }
 
-/// A rule that was broken in this step.
+/// The acquisition that has written `version`.
+pub(super) fn author(version: &Version) -> Acquisition {
+    WriteId::of(version).acquisition
+}
+
+/// A broken rule or invariant. `properties.rs` states each of them, with its number in `docs/internals/rules.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Rule {
-    Exclusion,
-    Tokens,
-    Recurrence,
-    Fencing,
-    ReleaseUnderWork,
-    OwnWrites,
-    OwnEvidence,
-    Drain,
-    Orphan,
-    Revival,
-    HiddenExpiry,
-    NobodyAsked,
-    PauseIgnored,
+pub(super) enum Violation {
+    Overlap,
+    FencingTokenNotRaised,
+    VersionRecurred,
+    EarlierTermAccepted,
+    ReleasedDuringWork,
+    RefusedByOwnWrite,
+    GaveUpOwnRecord,
+    DrainOverdue,
+    ClaimLeftBehind,
+    LeaseRevived,
+    ExpiryHidden,
+    SteppedDownUnasked,
+    ClaimedWhilePaused,
 }
 
-/// What happened in the last step. It proves that a check reached the interesting cases.
+/// An interesting case that a transition has reached. Tests require these events, so that a check can't pass merely
+/// because its bounds are too small. Each value is one bit of [`State::events`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u16)]
 pub(super) enum Event {
     TakenOver = 1,
-    Adopted = 2,
-    Settled = 4,
+    /// A write has replaced the version of an unconfirmed write of the same acquisition (R3).
+    UnconfirmedWriteReplaced = 2,
+    /// A refusal or a read has shown a holder a version of its own (R4).
+    OwnVersionSeen = 4,
     LateRefused = 8,
     ClaimedAfterRelease = 16,
     HandedOut = 32,
@@ -57,7 +78,7 @@ pub(super) enum Event {
     LostByDeadline = 256,
     SteppedDown = 512,
     Resumed = 1024,
-    TurnedAway = 2048,
+    TryFailed = 2048,
     PassedOn = 4096,
 }
 
@@ -68,37 +89,52 @@ pub(super) enum Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Answer {
+pub(super) enum StoreResponse {
     Read(ReadResult),
     Write(Response),
 }
 
-/// A request whose answer a node awaits (R11).
+/// A request whose response a node awaits (R11).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct InFlight {
     pub(super) sent: SentAt,
     pub(super) request: Request,
-    /// Set once the store has answered. The answer is on its way.
-    pub(super) answer: Option<Answer>,
+    /// The response that is on its way back to the node. `None` until the request has reached the store.
+    pub(super) response: Option<StoreResponse>,
 }
 
-/// A lease that was handed out: the real [`Term`], and what its user sees.
+impl InFlight {
+    pub(super) fn write(&self) -> Option<&Write> {
+        match &self.request {
+            Request::Write(write) => Some(write),
+            Request::Read(_) => None,
+        }
+    }
+
+    /// The request, if it is a write that has not reached the store yet.
+    pub(super) fn undelivered_write(&self) -> Option<&Write> {
+        if self.response.is_some() { None } else { self.write() }
+    }
+}
+
+/// A lease that was handed out: the real [`Term`], and the lease as user code sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Held {
     pub(super) term: Term,
+    /// The published deadline, which `is_valid()` compares with the clock.
     pub(super) valid_until: Option<Moment>,
-    /// Validity has ended for good (R8).
+    /// Whether the validity has ended for good (R8).
     pub(super) is_over: bool,
-    /// Why the token was cancelled first.
-    pub(super) cancelled: Option<EndReason>,
-    pub(super) working: bool,
-    /// R7, derived from the rule and not from the term: until when work may go on.
+    /// The first reason for which the cancellation token has fired.
+    pub(super) end_reason: Option<EndReason>,
+    pub(super) is_working: bool,
+    /// When the drain must end (R7). The model calculates this moment itself, so that it can check the term.
     pub(super) drain_until: Option<Moment>,
 }
 
 impl Held {
     pub(super) fn work(&self) -> Work {
-        Work { in_progress: self.working, ..Work::NONE }
+        Work { in_progress: self.is_working, ..Work::NONE }
     }
 }
 
@@ -107,12 +143,24 @@ impl Held {
 pub(super) struct Leasing {
     pub(super) holder: Holder,
     pub(super) acquisition: Acquisition,
-    /// Until the lease is handed out.
+    /// The campaign that has made the claim. `None` once the lease was handed out.
     pub(super) campaign: Option<Campaign<Failed>>,
-    /// Once the lease was handed out.
+    /// `None` until the lease is handed out.
     pub(super) held: Option<Held>,
-    /// How many writes it has made.
+    /// How many writes this acquisition has sent.
     pub(super) writes: u8,
+}
+
+impl Leasing {
+    /// Whether user code works under this lease.
+    pub(super) fn is_working(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.is_working)
+    }
+
+    /// The version for the next write of this acquisition.
+    pub(super) fn next_version(&self) -> Version {
+        WriteId { acquisition: self.acquisition, number: self.writes + 1 }.version()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -122,11 +170,12 @@ pub(super) enum Activity {
     Leasing(Box<Leasing>),
 }
 
+/// One process that competes for the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
     pub(super) memory: Memory,
     pub(super) activity: Activity,
-    /// In the order in which they were sent.
+    /// The requests whose responses the node awaits, in the order in which it sent them.
     pub(super) in_flight: Vec<InFlight>,
 }
 
@@ -146,34 +195,31 @@ impl Node {
     }
 
     pub(super) fn held(&self) -> Option<&Held> {
-        self.leasing().and_then(|leasing| leasing.held.as_ref())
+        self.leasing()?.held.as_ref()
     }
 
-    /// Whether `is_valid()` would return `true`, were the process running or not.
+    pub(super) fn held_mut(&mut self) -> Option<&mut Held> {
+        self.leasing_mut()?.held.as_mut()
+    }
+
+    /// Whether `is_valid()` would return `true` at `now`. A paused process counts too, because it may resume at once.
     pub(super) fn is_valid(&self, now: Moment) -> bool {
-        self.held().is_some_and(|held| held.valid_until.is_some_and(|until| now < until))
+        let valid_until = self.held().and_then(|held| held.valid_until);
+        valid_until.is_some_and(|until| now < until)
     }
 
-    /// The writes of this node that may reach the store once more, and whether they are unanswered.
-    pub(super) fn writes_in_flight(&self) -> impl Iterator<Item = (&Write, bool)> {
-        self.in_flight.iter().filter_map(InFlight::write)
-    }
-}
-
-impl InFlight {
-    pub(super) fn write(&self) -> Option<(&Write, bool)> {
-        match &self.request {
-            Request::Write(write) => Some((write, self.answer.is_none())),
-            Request::Read(_) => None,
-        }
+    pub(super) fn hash_code(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
-/// What a leader does to a resource outside, with its token.
+/// A leader's write to an external resource, which checks fencing tokens (I4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub(super) struct Effect {
-    pub(super) token: u64,
-    pub(super) by: Acquisition,
+    pub(super) fencing_token: u64,
+    pub(super) author: Acquisition,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -181,53 +227,69 @@ pub(super) struct State {
     /// True time, in nanoseconds.
     pub(super) now: u64,
     pub(super) record: Option<ObservedRecord>,
-    /// What an eventually consistent read may still show, latest last.
-    pub(super) past: Vec<Option<ObservedRecord>>,
-    /// Versions that must not recur, as far as a request in flight could bring them back.
+    /// The earlier records that an eventually consistent read may still return, oldest first.
+    pub(super) past_records: Vec<Option<ObservedRecord>>,
+    /// Overwritten versions, which must not recur (I3). A version is listed only while its write may still arrive.
     pub(super) overwritten: Vec<Version>,
     pub(super) nodes: Vec<Arc<Node>>,
-    /// The hash of each node. It is kept because most steps change only one of them.
-    pub(super) hashes: Vec<u64>,
-    /// Writes whose answers no node awaits any more, and that may still change something.
-    pub(super) late: Vec<Write>,
+    /// The hash of each node, cached because most transitions change only one node.
+    pub(super) node_hashes: Vec<u64>,
+    /// Writes that may still reach the store, although no node awaits their responses.
+    pub(super) late_writes: Vec<Write>,
+    /// Effects that are on their way to the resource.
     pub(super) effects: Vec<Effect>,
-    /// The highest that the resource has accepted.
-    pub(super) accepted: Effect,
+    /// The last effect that the resource has accepted. No earlier effect had a higher fencing token.
+    pub(super) accepted_effect: Effect,
+    /// How many acquisitions have begun.
     pub(super) claims: Acquisition,
-    pub(super) last_token: Option<u64>,
+    /// The fencing token of the last lease that was handed out.
+    pub(super) last_fencing_token: Option<u64>,
     /// The last acquisition that an operator has asked to step down.
-    pub(super) asked: Acquisition,
-    pub(super) left: Faults,
-    pub(super) leader_crashed: bool,
-    /// Events of the last step.
+    pub(super) asked_to_step_down: Acquisition,
+    pub(super) faults_left: Faults,
+    pub(super) has_leader_crashed: bool,
+    /// The [`Event`]s of the transition that led to this state, as a bit set.
     pub(super) events: u16,
-    pub(super) broken: Option<Rule>,
+    /// The first violation in the transition that led to this state. A state with a violation has no successors.
+    pub(super) violation: Option<Violation>,
 }
 
 impl State {
     pub(super) fn shows(&self, event: Event) -> bool {
         self.events & event as u16 != 0
     }
-}
 
-/// All nodes but the first are alike, and no state contains the name of a node. So states that differ only in which
-/// follower did what count as one.
-impl Hash for State {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { now, record, past, overwritten, late, effects, accepted, claims, last_token, left, .. } = self;
-        (now, record, past, overwritten, late, effects, accepted, claims).hash(state);
-        self.asked.hash(state);
-        (last_token, left, self.leader_crashed, self.events, self.broken).hash(state);
-        let mut hashes = self.hashes.clone();
-        hashes[1..].sort_unstable();
-        hashes.hash(state);
+    /// The writes that may still reach the store, for the first time or as duplicates.
+    pub(super) fn deliverable_writes(&self) -> impl Iterator<Item = &Write> {
+        let may_duplicate = self.faults_left.duplicates > 0;
+        let in_flight = self.nodes.iter().flat_map(|node| &node.in_flight);
+        let deliverable = in_flight.filter(move |flight| flight.response.is_none() || may_duplicate);
+        deliverable.filter_map(InFlight::write).chain(&self.late_writes)
     }
 }
 
-impl Node {
-    pub(super) fn hash_code(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.hash(&mut hasher);
-        hasher.finish()
+/// The checker identifies states by their hashes, so this hash is also a symmetry reduction. All nodes but the first
+/// have the same clock, and no state contains a node's index. Two states that differ only in the order of those nodes
+/// therefore count as one.
+impl Hash for State {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.now.hash(hasher);
+        self.record.hash(hasher);
+        self.past_records.hash(hasher);
+        self.overwritten.hash(hasher);
+        self.late_writes.hash(hasher);
+        self.effects.hash(hasher);
+        self.accepted_effect.hash(hasher);
+        self.claims.hash(hasher);
+        self.asked_to_step_down.hash(hasher);
+        self.last_fencing_token.hash(hasher);
+        self.faults_left.hash(hasher);
+        self.has_leader_crashed.hash(hasher);
+        self.events.hash(hasher);
+        self.violation.hash(hasher);
+
+        let mut node_hashes = self.node_hashes.clone();
+        node_hashes[1..].sort_unstable();
+        node_hashes.hash(hasher);
     }
 }

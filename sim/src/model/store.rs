@@ -1,199 +1,249 @@
-//! The store, and the network at its end: one record, linearizable conditional writes, reads that may show the past.
+//! The model's store, with one record, linearizable conditional writes, and reads that may be stale. Operators and the
+//! fenced resource are here too.
 
-use super::election::{Instructing, NAME, Step};
-use super::state::{Answer, Effect, Event, Request, Rule, State, author};
+use super::election::{NAME, OperatorAction, Transition};
+use super::state::{Effect, Event, Request, State, StoreResponse, Violation, author};
 use crate::mutant::{Mutant, on};
-use crate::protocol::{ObservedRecord, Response, Version, Write, WriteKind};
+use crate::protocol::{ObservedRecord, ReadResult, Response, Version, Write, WriteKind};
 use crate::record::{self, Instruct};
 
-/// How far an eventually consistent read may go back.
-const PAST: usize = 2;
+/// By how many writes an eventually consistent read may lag at most.
+const MAX_READ_LAG: usize = 2;
 
-impl Step<'_> {
-    /// Whether the condition of a write holds.
-    fn holds(&self, write: &Write) -> bool {
-        let record = self.state.record.as_ref();
-        if write.kind == WriteKind::Renew && on(Mutant::OwnerOnlyRenew) {
-            let owned = |record: &ObservedRecord| author(&record.version).0 == author(&write.version).0;
-            return record.is_some_and(|record| owned(record) && !record.released);
-        }
-        record::holds(write, record)
-    }
-
-    /// A request of a node reaches the store, which answers. A read shows the state `back` writes ago.
-    pub(super) fn deliver(&mut self, index: usize, place: usize, back: usize) {
-        let flight = &self.state.nodes[index].in_flight[place];
-        let answer = match &flight.request {
-            Request::Read(_) => {
-                let past = &self.state.past;
-                let old = back.checked_sub(1).and_then(|back| past.iter().rev().nth(back));
-                Answer::Read(record::read(old.map_or(self.state.record.as_ref(), Option::as_ref)))
-            }
-            Request::Write(write) => Answer::Write(self.apply(&write.clone())),
+impl Transition<'_> {
+    /// Delivers a request of a node to the store, whose response starts on its way back. A read misses the last
+    /// `read_lag` writes.
+    pub(super) fn deliver(&mut self, index: usize, position: usize, read_lag: usize) {
+        let response = match self.state.nodes[index].in_flight[position].request.clone() {
+            Request::Read(_) => StoreResponse::Read(self.read(read_lag)),
+            Request::Write(write) => StoreResponse::Write(self.apply(&write)),
         };
-        self.node(index).in_flight[place].answer = Some(answer);
+        self.node(index).in_flight[position].response = Some(response);
     }
 
-    /// A write whose answer no node awaits reaches the store.
-    pub(super) fn arrive_late(&mut self, position: usize) {
-        let write = self.state.late.remove(position);
+    /// Delivers a write whose response no node awaits.
+    pub(super) fn deliver_late_write(&mut self, position: usize) {
+        let write = self.state.late_writes.remove(position);
         let response = self.apply(&write);
         self.note(if response == Response::Applied { Event::LateApplied } else { Event::LateRefused });
     }
 
+    fn read(&self, lag: usize) -> ReadResult {
+        let past = &self.state.past_records;
+        let record = if lag == 0 { &self.state.record } else { &past[past.len() - lag] };
+        record::read(record.as_ref())
+    }
+
+    fn condition_holds(&self, write: &Write) -> bool {
+        let record = self.state.record.as_ref();
+        if write.kind == WriteKind::Renew && on(Mutant::OwnerOnlyRenew) {
+            return record.is_some_and(|record| author(&record.version) == author(&write.version) && !record.released);
+        }
+        record::holds(write, record)
+    }
+
     fn apply(&mut self, write: &Write) -> Response {
         let record = self.state.record.as_ref();
-        if !self.holds(write) {
+        if !self.condition_holds(write) {
             return Response::Refused(record::read(record));
         }
-        let (by, _) = author(&write.version);
-        let before = record.map(|record| (record.version.clone(), record.released, record.fencing_token));
+
         let next = record::after(write, record);
-        if let Some((version, released, last)) = before {
-            let expected = write.accepted_versions.first().filter(|_| !write.or_absent);
-            if author(&version).0 != by {
-                self.note(if released { Event::ClaimedAfterRelease } else { Event::TakenOver });
-                // The release of a claim that was never applied leaves the token as it is.
-                if next.fencing_token < last || (next.fencing_token == last && write.kind != WriteKind::Release) {
-                    self.fail(Rule::Tokens);
-                }
-            } else if version != write.version && Some(&version) != expected {
-                self.note(Event::Adopted);
-            }
-        }
+        self.check_replacement(write, &next);
         if matches!(write.kind, WriteKind::Claim { .. }) {
-            self.check_exclusion(by);
-            // The claim itself may be repeated while its own record is paused.
-            if self.state.record.as_ref().is_some_and(|old| old.is_paused() && author(&old.version).0 != by) {
-                self.fail(Rule::PauseIgnored);
-            }
+            self.check_claim(write);
         }
-        self.replace(next);
+
+        self.replace_record(next);
         Response::Applied
     }
 
-    fn replace(&mut self, next: ObservedRecord) {
-        let State { record, past, overwritten, left, .. } = &mut self.state;
-        if record.as_ref().is_some_and(|record| record.version == next.version) {
+    /// Notes whose record `write` is about to replace with `next`. If that is the record of another acquisition, the
+    /// fencing token must rise (I2).
+    fn check_replacement(&mut self, write: &Write, next: &ObservedRecord) {
+        let Some(current) = &self.state.record else { return };
+
+        if author(&current.version) == author(&write.version) {
+            let is_duplicate = current.version == write.version;
+            let follows_acknowledged = !write.or_absent && write.accepted_versions.first() == Some(&current.version);
+            if !is_duplicate && !follows_acknowledged {
+                self.note(Event::UnconfirmedWriteReplaced);
+            }
+            return;
+        }
+
+        let last_fencing_token = current.fencing_token;
+        self.note(if current.released { Event::ClaimedAfterRelease } else { Event::TakenOver });
+
+        // The release of a claim that was never applied starts no term, so it may leave the fencing token unchanged.
+        let must_rise = write.kind != WriteKind::Release;
+        let has_fallen = next.fencing_token < last_fencing_token;
+        let is_unchanged = next.fencing_token == last_fencing_token;
+        if has_fallen || (is_unchanged && must_rise) {
+            self.fail(Violation::FencingTokenNotRaised);
+        }
+    }
+
+    /// Checks a claim that is about to be applied against I1 and I11.
+    fn check_claim(&mut self, claim: &Write) {
+        let claimant = author(&claim.version);
+        self.check_exclusion(claimant);
+
+        // An operator may pause the record between a claim and its duplicate. That duplicate starts no new term.
+        let Some(current) = &self.state.record else { return };
+        if current.is_paused() && author(&current.version) != claimant {
+            self.fail(Violation::ClaimedWhilePaused);
+        }
+    }
+
+    /// Stores `next`, and checks that its version was not overwritten before (I3).
+    fn replace_record(&mut self, next: ObservedRecord) {
+        let State { record, past_records, overwritten, faults_left, .. } = &mut self.state;
+        let is_duplicate = record.as_ref().is_some_and(|record| record.version == next.version);
+        if is_duplicate {
             *record = Some(next);
             return;
         }
-        let recurs = overwritten.contains(&next.version);
-        let before = record.replace(next);
-        overwritten.extend(before.iter().map(|before| before.version.clone()));
-        if left.stale > 0 {
-            if past.len() == PAST {
-                past.remove(0);
+
+        let has_recurred = overwritten.contains(&next.version);
+        let previous = record.replace(next);
+        if let Some(previous) = &previous {
+            overwritten.push(previous.version.clone());
+        }
+
+        if faults_left.stale_reads > 0 {
+            if past_records.len() == MAX_READ_LAG {
+                past_records.remove(0);
             }
-            past.push(before);
+            past_records.push(previous);
         }
-        if recurs {
-            self.fail(Rule::Recurrence);
+
+        if has_recurred {
+            self.fail(Violation::VersionRecurred);
         }
     }
 
-    /// An operator reads the record and writes an instruction at once. Returns whether that changes anything.
-    pub(super) fn instruct(&mut self, wanted: Instructing) -> bool {
-        let State { record: Some(record), .. } = &mut self.state else { return false };
-        let pauses = record.pauses();
-        let token = record.fencing_token.unwrap_or_default();
-        let ask = |successor| Instruct::StepDown { token, at_once: true, successor };
-        let instruction = match wanted {
-            Instructing::StepDown => ask(None),
-            Instructing::StepDownFor => ask(Some(NAME.into())),
-            Instructing::Pause => Instruct::Pause(pauses),
-            Instructing::Resume => Instruct::Resume(pauses),
+    /// An operator reads the record and writes an instruction, with nothing in between. Returns whether the record has
+    /// changed.
+    pub(super) fn instruct(&mut self, action: OperatorAction) -> bool {
+        let Some(record) = &mut self.state.record else { return false };
+        let fencing_token = record.fencing_token.unwrap_or_default();
+        let step_down = |successor| Instruct::StepDown { token: fencing_token, at_once: true, successor };
+        let instruction = match action {
+            OperatorAction::StepDown => step_down(None),
+            OperatorAction::StepDownFor => step_down(Some(NAME.into())),
+            OperatorAction::Pause => Instruct::Pause(record.pauses()),
+            OperatorAction::Resume => Instruct::Resume(record.pauses()),
         };
-        let before = record.instructions.clone();
-        let applied = instruction.apply(record);
-        let (by, _) = author(&record.version);
-        let has_effect = record.instructions != before;
-        if applied && matches!(wanted, Instructing::StepDown | Instructing::StepDownFor) {
-            self.state.asked = by;
+
+        let previous_instructions = record.instructions.clone();
+        let is_applied = instruction.apply(record);
+        let has_changed = record.instructions != previous_instructions;
+
+        if is_applied {
+            match action {
+                OperatorAction::StepDown | OperatorAction::StepDownFor => {
+                    self.state.asked_to_step_down = author(&record.version);
+                }
+                OperatorAction::Resume => self.note(Event::Resumed),
+                OperatorAction::Pause => {}
+            }
         }
-        if applied && matches!(wanted, Instructing::Resume) {
-            self.note(Event::Resumed);
-        }
-        has_effect
+        has_changed
     }
 
-    /// I4: the resource accepts no lower token than it has seen, and its order is that of the claims.
-    pub(super) fn land(&mut self, position: usize) {
+    /// A leader sends an effect with its fencing token to the resource.
+    pub(super) fn send_effect(&mut self, index: usize) {
+        let Some(leasing) = self.state.nodes[index].leasing() else { return };
+        let fencing_token = if on(Mutant::FirstTokenKept) { 1 } else { leasing.holder.fencing_token() };
+        let effect = Effect { fencing_token, author: leasing.acquisition };
+        self.state.effects.push(effect);
+    }
+
+    /// Delivers an effect to the resource, which refuses it if it has accepted a higher fencing token. I4: that
+    /// comparison alone must keep the accepted effects in the order of their acquisitions.
+    pub(super) fn deliver_effect(&mut self, position: usize) {
         let effect = self.state.effects.remove(position);
-        let accepted = self.state.accepted;
-        if effect.token < accepted.token {
-            return self.note(Event::FencedOff);
+        let accepted = self.state.accepted_effect;
+        if effect.fencing_token < accepted.fencing_token {
+            self.note(Event::FencedOff);
+            return;
         }
-        if (effect.token == accepted.token && effect.by != accepted.by) || effect.by < accepted.by {
-            self.fail(Rule::Fencing);
+
+        let shares_fencing_token = effect.fencing_token == accepted.fencing_token && effect.author != accepted.author;
+        let is_from_earlier_term = effect.author < accepted.author;
+        if shares_fencing_token || is_from_earlier_term {
+            self.fail(Violation::EarlierTermAccepted);
         }
-        self.state.accepted = effect;
+        self.state.accepted_effect = effect;
     }
 
-    /// Forgets what can't change anything any more, and sorts the rest. That makes fewer states and loses none.
-    pub(super) fn tidy(&mut self) {
-        let (may_come, may_repeat) = (self.may_be_current(), self.state.left.duplicates > 0);
-        let (absent, keeps) = (self.state.record.is_none(), on(Mutant::OwnerOnlyRenew));
-        let (alive, dead): (Vec<Write>, Vec<Write>) =
-            std::mem::take(&mut self.state.late).into_iter().partition(|write| {
-                keeps
-                    || (write.or_absent && absent)
-                    || write.accepted_versions.iter().any(|name| may_come.contains(name))
-            });
-        self.state.late = alive;
-        if dead.iter().any(|write| !self.holds(write)) {
-            // They are refused whenever they arrive. Here they just did.
+    /// Drops the parts of the state that can have no more consequences, and sorts the rest. Equivalent states thus
+    /// become equal, which shrinks the search and loses no behaviour.
+    pub(super) fn normalize(&mut self) {
+        self.normalize_late_writes();
+        self.normalize_overwritten();
+        if self.state.faults_left.stale_reads == 0 {
+            self.state.past_records.clear();
+        }
+        self.normalize_effects();
+    }
+
+    /// Drops the late writes that the store will refuse whenever they arrive, as if they had arrived now.
+    fn normalize_late_writes(&mut self) {
+        let possible_versions = self.possible_versions();
+        let is_absent = self.state.record.is_none();
+        // Under this mutant the store ignores the versions in a renewal's condition, so they rule out nothing.
+        let keeps_all = on(Mutant::OwnerOnlyRenew);
+
+        let late_writes = std::mem::take(&mut self.state.late_writes).into_iter();
+        let (mut kept, dropped): (Vec<Write>, Vec<Write>) =
+            late_writes.partition(|write| keeps_all || may_be_applied(write, is_absent, &possible_versions));
+        kept.sort_by(|one, other| one.version.cmp(&other.version));
+        self.state.late_writes = kept;
+
+        if dropped.iter().any(|write| !self.condition_holds(write)) {
             self.note(Event::LateRefused);
         }
-        let State { late, effects, accepted, overwritten, nodes, left, past, .. } = &mut self.state;
-        late.sort_by(|one, other| one.version.cmp(&other.version));
-        let in_flight = nodes.iter().flat_map(|node| node.writes_in_flight());
-        let open: Vec<&Version> = in_flight
-            .filter(|(_, open)| *open || may_repeat)
-            .map(|(write, _)| &write.version)
-            .chain(late.iter().map(|write| &write.version))
-            .collect();
-        overwritten.retain(|version| open.contains(&version));
+    }
+
+    /// Drops the overwritten versions that can't recur, because their writes can't reach the store again.
+    fn normalize_overwritten(&mut self) {
+        let mut overwritten = std::mem::take(&mut self.state.overwritten);
+        overwritten.retain(|version| self.state.deliverable_writes().any(|write| write.version == *version));
         overwritten.sort();
-        if left.stale == 0 {
-            past.clear();
-        }
+        self.state.overwritten = overwritten;
+    }
+
+    /// Drops the effects that the resource will refuse whenever they arrive, as if they had arrived now.
+    fn normalize_effects(&mut self) {
+        let State { effects, accepted_effect, .. } = &mut self.state;
         effects.sort_unstable();
-        let before = effects.len();
-        effects.retain(|effect| effect.token >= accepted.token);
-        if effects.len() < before {
+
+        let previous_count = effects.len();
+        effects.retain(|effect| effect.fencing_token >= accepted_effect.fencing_token);
+        if effects.len() < previous_count {
             self.note(Event::FencedOff);
         }
     }
 
-    /// All versions that the record has, or may get from a request in flight. Any other version is a fresh one.
-    fn may_be_current(&self) -> Vec<Version> {
-        let State { record, late, nodes, left, .. } = &self.state;
-        let in_flight = nodes.iter().flat_map(|node| node.writes_in_flight());
-        let open = in_flight.filter(|(_, open)| *open || left.duplicates > 0).map(|(write, _)| write);
-        let mut rest: Vec<&Write> = open.chain(late.iter()).collect();
-        let mut versions: Vec<Version> = record.iter().map(|record| record.version.clone()).collect();
-        loop {
-            let before = rest.len();
-            rest.retain(|write| {
-                let applies = (write.or_absent && record.is_none())
-                    || write.accepted_versions.iter().any(|name| versions.contains(name));
-                if applies {
-                    versions.push(write.version.clone());
-                }
-                !applies
-            });
-            if rest.len() == before {
-                return versions;
-            }
-        }
-    }
+    /// The record's version, and each version that the writes in the network could install in some order. Any other
+    /// version that the record gets is a new one, which no write in the network accepts.
+    fn possible_versions(&self) -> Vec<Version> {
+        let is_absent = self.state.record.is_none();
+        let mut versions: Vec<Version> = self.state.record.iter().map(|record| record.version.clone()).collect();
+        let mut writes: Vec<&Write> = self.state.deliverable_writes().collect();
 
-    pub(super) fn act(&mut self, index: usize) {
-        let Some(leasing) = self.state.nodes[index].leasing() else { return };
-        let first = on(Mutant::FirstTokenKept);
-        let token = if first { 1 } else { leasing.holder.fencing_token() };
-        let effect = Effect { token, by: leasing.acquisition };
-        self.state.effects.push(effect);
+        while let Some(position) = writes.iter().position(|write| may_be_applied(write, is_absent, &versions)) {
+            let write = writes.swap_remove(position);
+            versions.push(write.version.clone());
+        }
+        versions
     }
+}
+
+/// Whether the condition of `write` accepts one of `versions`, or the absence of the record if it `is_absent`.
+fn may_be_applied(write: &Write, is_absent: bool, versions: &[Version]) -> bool {
+    let may_create = write.or_absent && is_absent;
+    may_create || write.accepted_versions.iter().any(|accepted| versions.contains(accepted))
 }

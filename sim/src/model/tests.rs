@@ -16,6 +16,7 @@ fn pair() -> Bounds {
     Bounds { nodes: 2, claims: 2, faults: Faults::default(), ..Bounds::default() }
 }
 
+/// Asserts that all invariants hold within `bounds`, and that the check reaches each case in `sees`.
 fn holds(bounds: Bounds, sees: &[&str]) {
     let report = check(bounds, 1);
     println!("{report}");
@@ -66,7 +67,7 @@ holds! {
             ..pair()
         },
         sees "an expired lease is taken over";
-    invariants_hold_with_stale_reads: Bounds { faults: Faults { losses: 1, stale: 2, ..Faults::default() }, ..pair() },
+    invariants_hold_with_stale_reads: Bounds { faults: Faults { losses: 1, stale_reads: 2, ..Faults::default() }, ..pair() },
         sees "an expired lease is taken over";
     invariants_hold_under_instructions: Bounds { faults: Faults { instructions: 2, ..Faults::default() }, ..pair() },
         sees "a holder steps down for an operator" | "a paused record is resumed" | "a released record is claimed";
@@ -88,8 +89,8 @@ holds! {
         sees "an expired lease is taken over" | "a released record is claimed";
 }
 
-/// Both sides of the theorem, with clocks that are off by 200 parts per million. Random runs never reach these windows
-/// of 4 ms and of 20 µs.
+/// With clocks that are off by 200 parts per million, exclusion holds if the timing assumes 200, and fails if it assumes
+/// 0 or 199. The leaders then overlap by only 4 ms or 20 µs, which random runs never hit.
 #[test]
 fn clock_drift_margin_is_sufficient_and_necessary() {
     for validity in [Validity::Longest, Validity::Usual] {
@@ -106,7 +107,7 @@ fn clock_drift_margin_is_sufficient_and_necessary() {
     }
 }
 
-/// The previous test depends on this.
+/// The test of the drift margin relies on this: any slack in the timing would hide a margin that is too small.
 #[test]
 fn longest_validity_leaves_no_slack() {
     for bounds in [Bounds::default(), Bounds::quartz(200)] {
@@ -120,11 +121,11 @@ fn longest_validity_leaves_no_slack() {
     }
 }
 
-/// The state machines are those of the core: a rule that is broken there breaks a property here.
+/// Each mutant must break the expected property. That also shows that the model runs the real state machines.
 #[cfg(feature = "mutants")]
 #[test]
 fn model_checker_detects_broken_rules() {
-    let detections = super::mutants();
+    let detections = super::detect_mutants();
     for detection in &detections {
         println!("{:24} {:?}", detection.what, detection.found);
         assert!(detection.is_expected(), "{} within {}", detection.what, detection.bounds);
@@ -159,14 +160,14 @@ fn model_checker_detects_broken_rules() {
     }
 }
 
-/// The same bounds hold without the mutant, so it is the mutant that is noticed.
+/// Without its mutant, each of the bounds has no violation. So the mutant is the cause of the violation that is found.
 #[cfg(feature = "mutants")]
 #[test]
 fn mutant_bounds_hold_without_mutants() {
     let mut checked: Vec<Bounds> = Vec::new();
-    for (mutant, bounds) in super::report::suspects() {
+    for (mutant, bounds) in super::mutants::bounds_by_mutant() {
         if checked.contains(&bounds) || mutant == crate::mutant::Mutant::FailedConditionIsLoss {
-            // A test above has the bounds of the latter.
+            // `invariants_hold_after_three_lost_messages` already checks the bounds of `FailedConditionIsLoss`.
             continue;
         }
         let report = check(bounds, 1);
@@ -187,7 +188,6 @@ fn hash(state: &State) -> u64 {
     hasher.finish()
 }
 
-/// The number of threads does not change the result.
 #[test]
 fn thread_count_does_not_change_explored_states() {
     let bounds = Bounds { faults: Faults { losses: 1, ..Faults::default() }, ..pair() };
