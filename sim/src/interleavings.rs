@@ -1,10 +1,10 @@
-//! Code of the crate that threads share without a lock, in every interleaving of these threads, and in every order that
-//! their memory allows.
+//! Checks the crate's lock-free code with loom, which runs a test in every interleaving of its threads, and with the
+//! reorderings that the memory model allows.
 
 mod clock;
 mod deadline;
 
-/// The atomics of the model checker, which the included files use instead of the real ones.
+/// Loom's atomics, which the included files of the crate use instead of those of `std`.
 mod atomic {
     pub(super) use loom::sync::atomic::{AtomicU64, Ordering};
 }
@@ -12,7 +12,7 @@ mod atomic {
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Runs `model` in every interleaving, and returns how many there were.
+/// Runs `model` in every interleaving, and returns the number of interleavings.
 fn every_interleaving(model: fn()) -> usize {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);

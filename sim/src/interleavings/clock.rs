@@ -1,4 +1,4 @@
-//! The clock of the crate in every interleaving of the threads that read it, while its source goes back (R9).
+//! Checks that the crate's clock never goes back, whichever threads read it, even if its time source does (R9).
 
 #[path = "../../../src/clock/steady.rs"]
 mod shared;
@@ -16,7 +16,7 @@ const START: u64 = 100 * SECOND;
 
 struct Machine {
     clock: Steady,
-    /// What the operating system shows. It is later at each reading.
+    /// The operating system's time, in nanoseconds. Each reading advances it by one.
     source: AtomicU64,
 }
 
@@ -34,8 +34,8 @@ impl Machine {
         self.clock.now(|| self.read())
     }
 
-    fn glance(&self, known: u64) -> Option<Moment> {
-        self.clock.glance(known, || self.read())
+    fn glance(&self, known_set_back: u64) -> Option<Moment> {
+        self.clock.glance(known_set_back, || self.read())
     }
 }
 
@@ -47,13 +47,16 @@ fn readings_of_all_threads_are_in_order() {
             let machine = Arc::clone(&machine);
             thread::spawn(move || (machine.now(), machine.now()))
         };
+
         assert!(machine.glance(0).is_some(), "a lease that is valid looks ended");
         let first = machine.now();
         let (one, two) = other.join().expect("no panic");
+
         assert!(one <= two, "{one:?} before {two:?}");
         assert!(machine.now() >= first.max(two));
         assert_eq!(machine.clock.total_set_back(), 0, "the source has not gone back");
     });
+
     println!("readings of two threads: {count} interleavings");
     assert!(count > 5, "only {count} interleavings");
 }
@@ -67,17 +70,22 @@ fn source_that_goes_back_is_corrected_once() {
             let machine = Arc::clone(&machine);
             thread::spawn(move || machine.now())
         };
+
         machine.source.fetch_sub(30 * SECOND, Ordering::AcqRel);
         assert!(machine.glance(0).is_none(), "a lease is over before anything has noticed");
         let after = machine.now();
         let seen = other.join().expect("no panic");
-        assert!(before <= after && before <= seen, "{before:?}, then {after:?} and {seen:?}");
+
+        assert!(before <= after, "{before:?}, then {after:?}");
+        assert!(before <= seen, "{before:?}, then {seen:?} on the other thread");
         assert!(machine.now() >= after.max(seen));
+
         let corrected = machine.clock.total_set_back();
         assert!(corrected.abs_diff(30 * SECOND) < 1_000, "{corrected}");
         assert!(machine.glance(0).is_none(), "leases from before are over");
         assert!(machine.glance(corrected).is_some_and(|now| now >= after));
     });
+
     println!("a source that goes back between them: {count} interleavings");
     assert!(count > 5, "only {count} interleavings");
 }
