@@ -42,7 +42,7 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    pub(crate) const NO_ANSWER: Self = Self { class: ClaimFailure::NoResponse, is_rejection: false };
+    pub(crate) const NO_RESPONSE: Self = Self { class: ClaimFailure::NoResponse, is_rejection: false };
     pub(crate) const NEEDS_OPERATOR: Self = Self { class: ClaimFailure::NeedsOperator, is_rejection: false };
 }
 

@@ -183,9 +183,9 @@ pub(crate) enum Mutant {
     /// I7 broken: a leader renews twice as often as its timing allows.
     BeatsTwice,
     /// R7 broken: the lease of a dead process is released while its work still runs.
-    ReleasedBeforeBurial,
+    CrashReleaseDuringWork,
     /// R3 broken: the release for a dead process is conditional on the owner's name, not on versions.
-    WillNamesOwner,
+    CrashReleaseNamesOwner,
     /// R15 broken: the condition of a claim allows a paused record.
     PausedClaimed,
     /// R15 broken: the condition of a claim omits the count of pauses.

@@ -47,8 +47,8 @@ expected! {
     "R7" "the release does not wait for ensured time": EnsuredTimeIgnored breaks "I5";
     "R7" "work may drain without a bound": DrainWithoutBound breaks "R7";
     "R7" "a release that finds no record is over": AbsentIsReleased breaks "R7";
-    "R7" "the lease of a dead process is released while its work runs": ReleasedBeforeBurial breaks "I5";
-    "R3" "the release of a dead process names its owner, not versions": WillNamesOwner breaks "I1" | "I3" | "I5" | "R4";
+    "R7" "the lease of a dead process is released while its work runs": CrashReleaseDuringWork breaks "I5";
+    "R3" "the release of a dead process names its owner, not versions": CrashReleaseNamesOwner breaks "I1" | "I3" | "I5" | "R4";
     "R8" "a late response revives a lease that is past its deadline": ReviveAfterDeadline breaks "R8";
     "R8" "a lease that is given up after its deadline counts as resigned": ExpiredLeaseResigns breaks "R8";
     "R9" "the clock does not count suspended time": ClockStopsInSuspend breaks "I1";

@@ -23,7 +23,7 @@ fn holder_timing(timing: Timing) -> HolderTiming {
 /// Tells the campaign that a request of its holder has failed or is late. Does nothing once the lease was handed out.
 fn claim_failed(leasing: &mut Leasing, memory: &mut Memory, now: Moment) {
     if let Some(campaign) = &mut leasing.campaign {
-        campaign.claim_failed(Failed::NO_ANSWER, &leasing.holder, &mut memory.client(now, &JITTER));
+        campaign.claim_failed(Failed::NO_RESPONSE, &leasing.holder, &mut memory.client(now, &JITTER));
     }
 }
 
@@ -40,7 +40,7 @@ impl Transition<'_> {
                 memory.read_succeeded(campaign, seen, (sent, consistency), now, JITTER);
             }
             (Activity::Following(campaign), ..) => {
-                campaign.read_failed(Failed::NO_ANSWER, &mut memory.client(now, &JITTER));
+                campaign.read_failed(Failed::NO_RESPONSE, &mut memory.client(now, &JITTER));
             }
             (Activity::Leasing(leasing), Request::Write(write), Some(StoreResponse::Write(Response::Applied))) => {
                 if let Some(written) = own_write(&write, leasing.holder.fencing_token()) {

@@ -83,7 +83,7 @@ impl Store {
                 !record.released && self.owner_of(&record.version) == self.owner_of(&write.version)
             }),
             WriteKind::Release
-                if on(Mutant::WillNamesOwner) && write.version.as_str().ends_with(CRASH_RELEASE_SUFFIX) =>
+                if on(Mutant::CrashReleaseNamesOwner) && write.version.as_str().ends_with(CRASH_RELEASE_SUFFIX) =>
             {
                 record.is_some_and(|record| self.owner_of(&record.version) == self.owner_of(&write.version))
             }

@@ -227,7 +227,7 @@ impl World {
                 }
             }
             (Request::Read(_), response) => {
-                let error = if response.is_some() { Failed::NEEDS_OPERATOR } else { Failed::NO_ANSWER };
+                let error = if response.is_some() { Failed::NEEDS_OPERATOR } else { Failed::NO_RESPONSE };
                 campaign.read_failed(error, &mut memory.client(now, &jitter));
             }
             (_, Some(StoreResponse::Permitted)) => campaign.probe_succeeded(&mut memory.client(now, &jitter)),

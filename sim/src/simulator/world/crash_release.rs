@@ -37,7 +37,7 @@ impl World {
         }
 
         if self.scenario.guarded {
-            let sent = if on(Mutant::ReleasedBeforeBurial) { self.now } else { work_ends };
+            let sent = if on(Mutant::CrashReleaseDuringWork) { self.now } else { work_ends };
             self.send_crash_release(index, release, sent);
         } else {
             // The file lock ends with the process, or with work that has inherited the file, or only later because

@@ -136,7 +136,7 @@ impl World {
         let step = leasing.holder.step(now);
         match step {
             _ if matches!(phase_before, Phase::Ended(_) | Phase::Refused) => self.end_acquisition(index),
-            _ if leasing.holder.misses() > misses_before => self.claim_failed(index, Failed::NO_ANSWER),
+            _ if leasing.holder.misses() > misses_before => self.claim_failed(index, Failed::NO_RESPONSE),
             Step::Send => self.send_write(index, now),
             Step::Read => {
                 leasing.holder.begin_read();

@@ -30,7 +30,7 @@ impl World {
 
         let step = seal.sealing.step(now);
         if holder.phase() != Phase::Holding {
-            return Some(Err(Failed::NO_ANSWER));
+            return Some(Err(Failed::NO_RESPONSE));
         }
         if seal.request_id.is_some() {
             return None;
@@ -44,7 +44,7 @@ impl World {
             }
             SealStep::Renew if seal.sealing.wants_renewal() => holder.renew_now(now),
             SealStep::Renew => {}
-            SealStep::GiveUp => return Some(Err(Failed::NO_ANSWER)),
+            SealStep::GiveUp => return Some(Err(Failed::NO_RESPONSE)),
             SealStep::Exhausted => return Some(Err(Failed::NEEDS_OPERATOR)),
             SealStep::Seal { fencing_token, seen } => {
                 let seal_id = match seal.last_write {
@@ -180,7 +180,7 @@ impl World {
             caller.awaits = Awaits::Time(Some(now));
             match response {
                 FenceResponse::Read(seen) => caller.campaign.fence_read_succeeded(seen),
-                _ => caller.campaign.preparation_failed(Failed::NO_ANSWER, &mut node.memory.client(now, &jitter)),
+                _ => caller.campaign.preparation_failed(Failed::NO_RESPONSE, &mut node.memory.client(now, &jitter)),
             }
             return true;
         }

@@ -42,7 +42,7 @@ impl World {
             match recovery.step(now) {
                 CrashRecoveryStep::Lock if self.now < node.crash_file.locked_until => recovery.locked_out(now),
                 CrashRecoveryStep::Lock => {
-                    let settle = if on(Mutant::ReleasedBeforeBurial) { Duration::ZERO } else { SETTLE };
+                    let settle = if on(Mutant::CrashReleaseDuringWork) { Duration::ZERO } else { SETTLE };
                     let releases_at = if node.crash_file.release.is_some() { Some(now.after(settle)) } else { None };
                     recovery.locked(releases_at, node.timing.lease(), now);
                 }

@@ -124,7 +124,8 @@ fn throttled_try_is_repeated_less_and_less_often_for_half_an_operation() {
 #[test]
 fn try_claims_again_only_if_its_claim_was_throttled_and_left_nothing_behind() {
     let uncertain = Failed { is_rejection: false, ..THROTTLED };
-    for (error, claims_again) in [(THROTTLED, true), (uncertain, false), (DENIED, false), (Failed::NO_ANSWER, false)] {
+    for (error, claims_again) in [(THROTTLED, true), (uncertain, false), (DENIED, false), (Failed::NO_RESPONSE, false)]
+    {
         let mut process = Process::default();
         let mut campaign = process.after_read(lock(WaitPolicy::Try, LOCK), released("a"));
         let mut holder = process.expect_claim(&mut campaign);

@@ -102,7 +102,7 @@ impl Caller {
                 task.error = Some(Failed { class: ClaimFailure::Throttled, is_rejection: true });
             }
             // The write is late. It stays in flight, so a later step may still deliver its response.
-            2 => task.error = Some(Failed::NO_ANSWER),
+            2 => task.error = Some(Failed::NO_RESPONSE),
             _ => {
                 let name = self.new_version();
                 let other_holder = record(&name);
