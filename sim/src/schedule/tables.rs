@@ -1,4 +1,4 @@
-//! When jobs run, as tables: a timetable or a state of a job, and what must follow.
+//! Table tests of when jobs run. Each gives a timetable or the state of a job, and lists the runs that must follow.
 
 mod all_zones;
 mod catch_up;

@@ -1,4 +1,4 @@
-//! Random expressions in all time zones, beside a search that reads the clock on the wall each minute.
+//! Compares random cron expressions in all time zones with a brute-force search that reads the local time each minute.
 
 use jiff::civil::{DateTime, Weekday, date};
 use jiff::tz::TimeZone;
@@ -56,7 +56,7 @@ fn field(most: u8) -> impl Strategy<Value = Field> {
 struct Expression {
     minute: Field,
     hour: Field,
-    /// From Sunday.
+    /// 0 is Sunday. `None` matches each day.
     weekday: Option<i8>,
 }
 
@@ -76,19 +76,29 @@ impl Expression {
         let minute = 1.minute();
         let minutes = |from: Timestamp| from.series(minute).skip(1);
         let is_fixed = self.minute.is_fixed() && self.hour.is_fixed();
-        // The latest time that clocks have shown: fixed times run when it reaches or passes them.
+
+        // `latest` is the latest local time so far. A fixed time runs when `latest` reaches or passes it, so it runs
+        // once even if the clocks skip or repeat it.
         let day = SignedDuration::from_hours(24);
         let mut latest = minutes(from - day).take_while(|at| *at <= from).map(|at| zone.to_datetime(at)).max().unwrap();
-        let is_due = |at: &Timestamp| {
-            let local = zone.to_datetime(*at);
-            if !is_fixed {
-                return self.has(local);
-            }
-            let before = latest;
+
+        let mut occurrences = Vec::new();
+        for at in minutes(from).take_while(|at| *at <= until) {
+            let local = zone.to_datetime(at);
+            let previous = latest;
             latest = latest.max(local);
-            before.series(minute).skip(1).take_while(|shown| *shown <= latest).any(|shown| self.has(shown))
-        };
-        minutes(from).take_while(|at| *at <= until).filter(is_due).collect()
+
+            let is_due = if is_fixed {
+                let mut passed = previous.series(minute).skip(1).take_while(|shown| *shown <= latest);
+                passed.any(|shown| self.has(shown))
+            } else {
+                self.has(local)
+            };
+            if is_due {
+                occurrences.push(at);
+            }
+        }
+        occurrences
     }
 }
 
@@ -106,7 +116,7 @@ fn names() -> Vec<String> {
 
 /// A time zone, and days around one of its changes if it has any.
 fn place() -> impl Strategy<Value = (String, Timestamp, Timestamp)> {
-    // Older offsets have seconds.
+    // The years begin in 1975, because earlier offsets from UTC are not always whole minutes.
     (prop::sample::select(names()), 1975_i64..2038, 0_i64..48, 24_i64..100).prop_map(|(name, year, before, length)| {
         let start = Timestamp::from_second((year - 1970) * 31_556_952 / 3_600 * 3_600).unwrap();
         let zone = time_zone(&name).unwrap();
@@ -133,14 +143,14 @@ proptest! {
         let expected = expression.search(&time_zone(&zone).unwrap(), from, until);
         let other = found.iter().zip(&expected).find(|(found, expected)| found != expected);
         prop_assert!(other.is_none() && found.len() == expected.len(), "{} in {zone}: {other:?}", expression.text());
-        // From any other time on, they are the same.
+        // A search that begins at a later time finds the same occurrences.
         let middle = (from + SignedDuration::from_millis(middle * 2_345_678)).min(until);
         let later: Vec<_> = found.iter().copied().filter(|at| *at > middle).collect();
         prop_assert_eq!(all(&timetable, middle, until), later, "after {}", middle);
         prop_assert_eq!(timetable.latest(from, until, most), &found[found.len().saturating_sub(most)..]);
     }
 
-    /// If a day does not exist, as in Apia, it runs at the beginning of the next one.
+    /// If a zone skips a whole day, as Apia did, that day's occurrence runs at the beginning of the next day.
     #[test]
     fn daily_time_runs_once_each_day(zone in prop::sample::select(names()), year in 1975_i16..2038, minute in 1_i16..1_440) {
         let timetable = cron(&format!("{} {} * * *", minute % 60, minute / 60), &zone);

@@ -1,4 +1,4 @@
-//! What runs after nobody has led, or after the job was busy.
+//! Which occurrences a job catches up on after a time without a leader, or after the job was busy.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::plan::{CatchUp, Delivery, MissReason, Overlap, Policy, RunOutcome};
 
 const ALWAYS: Duration = Duration::MAX;
 
-/// A job of each minute runs until 06:00, and nobody leads until 12:00:30.
+/// A job that is due every minute runs until 06:00. Then no process leads until 12:00:30.
 #[test]
 fn outage_is_caught_up_with_by_policy() {
     let ten: Vec<String> =
@@ -53,7 +53,7 @@ fn long_outage_is_counted_completely() {
     }
 }
 
-/// However many may run, each step stays short.
+/// The backlog is limited even if the policy sets no limit, so that each step of the planner stays short.
 #[test]
 fn ten_thousand_late_runs_are_the_most() {
     let catch_up = CatchUp::All { within: ALWAYS, at_most: usize::MAX };
@@ -63,7 +63,7 @@ fn ten_thousand_late_runs_are_the_most() {
     assert_eq!(job.missed(MissReason::Late), 15 * 24 * 60 - 10_000);
 }
 
-/// A run is in progress when its leader crashes. The next one leads five hours later.
+/// A run is in progress when its leader crashes. The next leader takes over five hours later.
 #[test]
 fn interrupted_run_does_not_prevent_catch_up() {
     for (delivery, expected) in [
@@ -101,13 +101,13 @@ fn catch_up_runs_do_not_displace_each_other() {
             "{overlap:?}"
         );
         assert_eq!(job.missed(MissReason::Late), 356, "{overlap:?}");
-        // From here on it is busy as it always was.
+        // The backlog is done, so the overlap policy applies as usual again.
         job.pass("2026-05-01T12:20:20Z");
         assert_eq!(job.started(), ["12:13", "12:17"], "{overlap:?}");
     }
 }
 
-/// A second outage begins while the job still catches up with the first one.
+/// A second outage begins while the job still catches up on the first outage.
 #[test]
 fn backlogs_of_two_outages_are_one() {
     let catch_up = CatchUp::All { within: ALWAYS, at_most: 4 };

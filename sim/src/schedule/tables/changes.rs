@@ -34,7 +34,7 @@ fn clock_step_forward_follows_catch_up() {
         job.pass("2026-05-01T12:20:00Z");
         assert_eq!(job.started(), expected, "{catch_up:?}");
         assert_eq!(job.missed(MissReason::Late), late, "{catch_up:?}");
-        // Set right again: what has run, or was left out, stays so.
+        // After the clock is corrected, no occurrence runs that has already run or was counted as missed.
         job.now = utc("2026-05-01T09:40:00Z");
         job.pass("2026-05-01T13:10:00Z");
         assert_eq!(job.started(), ["13:00"], "{catch_up:?}");
@@ -51,7 +51,7 @@ fn new_timetable_applies_from_now_on() {
     job.pass("2026-05-01T13:45:00Z");
     assert_eq!(job.started(), ["10:00", "13:00 at 13:10", "13:20", "13:40"]);
     assert_eq!((job.missed(MissReason::Rescheduled), job.missed(MissReason::Late)), (0, 2));
-    // The same times in other words, while a run is in progress.
+    // A deploy brings another expression for the same times, while a run is in progress.
     job.takes = HOUR;
     job.pass("2026-05-01T14:05:00Z");
     job.deploy(cron("*/20 * * * *", "UTC"), policy);
@@ -101,7 +101,7 @@ fn waiting_repetition_ends_under_at_most_once() {
     job.deploy(hourly.clone(), careful);
     job.pass("2026-05-01T10:50:00Z");
     assert_eq!((job.started().len(), job.ended(RunOutcome::Interrupted)), (0, 1));
-    // It has failed, and was not interrupted: so it is tried again.
+    // A run that has failed, and was not interrupted, is retried even under at-most-once delivery.
     job.fail = 1;
     job.takes = MINUTE;
     job.pass("2026-05-01T11:02:00Z");
@@ -145,7 +145,7 @@ fn deleted_record_does_not_let_runs_overlap() {
 
 #[test]
 fn edited_job_is_paired_by_the_best_evidence_or_not_at_all() {
-    // Each job as its name and its timetable.
+    // Each job is given as its name and its timetable.
     let pairs = |added: &[(&str, &str)], gone: &[(&str, &str)]| {
         let added: Vec<_> = added
             .iter()

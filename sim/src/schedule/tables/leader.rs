@@ -1,4 +1,4 @@
-//! One job with a leader and a store that answer at once, so that a table can say what runs when.
+//! A test harness: one job, its leader, and a store that responds at once, so that a test can list what runs when.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::plan::{
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
-/// A job that needs more writes at one moment writes forever.
-const MOST_WRITES: usize = 500;
+/// A job that makes more steps than this at one moment is taken to be in an endless loop of writes.
+const MAX_STEPS: usize = 500;
 
 /// At most once, no retries, and the defaults of the crate.
 pub(super) fn policy() -> Policy {
@@ -26,26 +26,29 @@ pub(super) fn policy() -> Policy {
     }
 }
 
-/// A run in progress: when it ends, and whether it succeeds.
-type Ends = (Timestamp, bool);
+struct RunInProgress {
+    ends_at: Timestamp,
+    succeeds: bool,
+}
 
 pub(super) struct Job {
     timetable: Timetable,
     pub(super) policy: Policy,
     pub(super) now: Timestamp,
     pub(super) record: Option<JobState>,
-    /// The next write finds no record.
+    /// Whether the next write finds that the record was deleted.
     pub(super) is_deleted: bool,
-    /// No request is answered in this time.
+    /// The time in which no request gets a response.
     pub(super) store_fails: std::ops::Range<Timestamp>,
     pub(super) control: Control,
-    token: u64,
+    fencing_token: u64,
     term: JobTerm,
-    running: BTreeMap<Occurrence, Ends>,
-    /// How long runs take, and how many of the next ones fail.
+    running: BTreeMap<Occurrence, RunInProgress>,
+    /// How long each run takes.
     pub(super) takes: Duration,
+    /// How many of the next attempts fail.
     pub(super) fail: u32,
-    /// What has started since the last look, with its attempt, and when.
+    /// The time, the occurrence and the attempt of each start since the last call of [`Job::started`].
     starts: Vec<(Timestamp, Occurrence, u32)>,
 }
 
@@ -61,48 +64,50 @@ impl Job {
             is_deleted: false,
             store_fails: Timestamp::MAX..Timestamp::MAX,
             control: Control::default(),
-            token: 0,
+            fencing_token: 0,
             term: JobTerm::new(planner),
             running: BTreeMap::new(),
             takes: Duration::from_secs(1),
             fail: 0,
             starts: Vec::new(),
         };
+
         job.lead();
         job
     }
 
-    /// The next process leads, now. Runs of the earlier one are dropped.
+    /// A new leader takes over now. The runs of the previous leader are dropped.
     pub(super) fn lead(&mut self) {
-        self.token += 1;
+        self.fencing_token += 1;
         self.running.clear();
-        let planner = Planner { timetable: self.timetable.clone(), policy: self.policy, token: self.token };
+        let planner = Planner { timetable: self.timetable.clone(), policy: self.policy, token: self.fencing_token };
         self.term = JobTerm::new(planner);
         self.drive();
     }
 
-    /// No process leads for this time.
+    /// No process leads from now until `until`. Then a new leader takes over.
     pub(super) fn outage(&mut self, until: &str) {
         self.now = utc(until);
         self.lead();
     }
 
-    /// No process leads between these times, and an operator pauses and resumes the job meanwhile.
+    /// As [`Job::outage`], but an operator pauses the job at `from`, and resumes it at `until`.
     pub(super) fn outage_with_pause(&mut self, from: &str, until: &str) {
         self.control.pause("job", "", "", utc(from));
         self.control.resume("job", utc(until));
         self.outage(until);
     }
 
-    /// The next process leads, and runs another version of the job.
+    /// A new leader takes over with another version of the job.
     pub(super) fn deploy(&mut self, timetable: Timetable, policy: Policy) {
-        (self.timetable, self.policy) = (timetable, policy);
+        self.timetable = timetable;
+        self.policy = policy;
         self.lead();
     }
 
-    /// Does everything that is due now.
+    /// Does everything that is due now. Returns when the job must be driven again.
     pub(super) fn drive(&mut self) -> Option<Timestamp> {
-        for _ in 0..MOST_WRITES {
+        for _ in 0..MAX_STEPS {
             match self.term.next(&self.control.for_job("job"), self.now) {
                 JobStep::Read | JobStep::Write(_) if self.store_fails.contains(&self.now) => {
                     self.term.forget_record();
@@ -111,13 +116,13 @@ impl Job {
                 JobStep::Read => self.term.on_record(self.record.clone(), self.now),
                 JobStep::Write(state) => {
                     let is_refused = std::mem::take(&mut self.is_deleted);
-                    self.record = Some(*state).filter(|_| !is_refused);
+                    self.record = if is_refused { None } else { Some(*state) };
                     self.term.on_record(self.record.clone(), self.now);
                 }
                 JobStep::Start(run) => {
-                    let fails = self.fail > 0;
+                    let succeeds = self.fail == 0;
                     self.fail = self.fail.saturating_sub(1);
-                    self.running.insert(run.occurrence, (self.now + self.takes, !fails));
+                    self.running.insert(run.occurrence, RunInProgress { ends_at: self.now + self.takes, succeeds });
                     self.starts.push((self.now, run.occurrence, run.attempt));
                 }
                 JobStep::Cancel(occurrence) | JobStep::Abort(occurrence) => {
@@ -131,41 +136,46 @@ impl Job {
         panic!("it writes forever: {:?}", self.record);
     }
 
-    /// Time passes, and this process leads all the time.
+    /// Lets time pass until `until`, without a change of leader.
     pub(super) fn pass(&mut self, until: &str) {
         let until = utc(until);
         loop {
-            let ended = self.running.extract_if(.., |_, (ends, _)| *ends <= self.now).collect::<Vec<_>>();
-            for (occurrence, (_, succeeds)) in ended {
-                self.term.on_run_end(occurrence, if succeeds { RunEnd::Succeeded } else { RunEnd::Stopped(None) });
+            for (occurrence, run) in self.running.extract_if(.., |_, run| run.ends_at <= self.now) {
+                let end = if run.succeeds { RunEnd::Succeeded } else { RunEnd::Stopped(None) };
+                self.term.on_run_end(occurrence, end);
             }
-            let due = self.drive().into_iter();
-            let next = due.chain(self.running.values().map(|(ends, _)| *ends)).min();
-            let Some(next) = next.filter(|at| *at <= until) else { break };
-            self.now = self.now.max(next);
+
+            let wake_at = self.drive();
+            let run_ends = self.running.values().map(|run| run.ends_at);
+            match run_ends.chain(wake_at).min() {
+                Some(next) if next <= until => self.now = self.now.max(next),
+                _ => break,
+            }
         }
         self.now = self.now.max(until);
     }
 
-    /// What has started since the last call: `10:00` if it was on time, `10:00 at 11:30` if not, and `(2)` after the
-    /// second attempt.
+    /// The starts since the last call: `10:00` for a start on time, `10:00 at 11:30` for a late start, and the suffix
+    /// `(2)` for a second attempt.
     pub(super) fn started(&mut self) -> Vec<String> {
         let text = |(now, occurrence, attempt): (Timestamp, Occurrence, u32)| {
             let time = |at: Timestamp| at.strftime("%H:%M").to_string();
-            let (what, at) = match occurrence {
+            let (label, at) = match occurrence {
                 Occurrence::Scheduled(at) => (time(at), at),
                 Occurrence::Backfilled(at) => (format!("backfill {}", time(at)), at),
                 Occurrence::Triggered(at) => ("trigger".to_owned(), at),
             };
+
             let late = if time(now) == time(at) { String::new() } else { format!(" at {}", time(now)) };
             let again = if attempt == 1 { String::new() } else { format!(" ({attempt})") };
-            format!("{what}{late}{again}")
+            format!("{label}{late}{again}")
         };
+
         std::mem::take(&mut self.starts).into_iter().map(text).collect()
     }
 
-    pub(super) fn missed(&self, why: MissReason) -> u64 {
-        self.state().totals.missed(why)
+    pub(super) fn missed(&self, reason: MissReason) -> u64 {
+        self.state().totals.missed(reason)
     }
 
     pub(super) fn ended(&self, outcome: RunOutcome) -> u64 {

@@ -26,7 +26,7 @@ fn paused_job_runs_on_request_only() {
     assert_eq!((job.missed(MissReason::Paused), job.missed(MissReason::Late)), (3, 0));
 }
 
-/// Operators pause a job that fails, repair it, and try it.
+/// Operators pause a job that fails, repair it, and trigger it to test the repair.
 #[test]
 fn trigger_does_not_wait_for_retry() {
     for is_paused in [true, false] {
@@ -84,7 +84,7 @@ fn each_request_is_served_once() {
     (0..3).for_each(|_| job.trigger());
     job.lead();
     job.pass("2026-05-01T09:55:00Z");
-    // The first one was interrupted.
+    // The run of the first trigger was interrupted.
     assert_eq!(job.started(), ["trigger", "trigger", "trigger at 09:31"]);
     assert_eq!((job.ended(RunOutcome::Interrupted), job.ended(RunOutcome::Succeeded)), (1, 2));
     assert_eq!(job.state().totals.requested, 3);
@@ -111,7 +111,7 @@ fn backfill_repeats_range_in_order() {
         ]
     );
     assert!(job.state().backfills.is_empty());
-    // Two ranges with the same time: it runs twice, and never beside itself.
+    // An occurrence that two backfills cover runs twice, but never concurrently.
     let mut job = hourly(Policy { overlap: Overlap::Allow { at_most: 3 }, ..policy() });
     job.takes = 10 * MINUTE;
     (0..2).for_each(|_| job.backfill("2026-05-01T08:00:00Z", "2026-05-01T08:00:00Z"));
@@ -120,7 +120,7 @@ fn backfill_repeats_range_in_order() {
     assert_eq!(job.ended(RunOutcome::Succeeded), 2);
 }
 
-/// The range would take all the time of the job.
+/// The backfilled runs would keep the job busy for hours if they had priority.
 #[test]
 fn backfill_leaves_time_for_due_occurrences() {
     for overlap in [Overlap::Skip, Overlap::Queue, Overlap::Allow { at_most: 2 }] {
@@ -134,7 +134,7 @@ fn backfill_leaves_time_for_due_occurrences() {
         assert_eq!(job.missed(MissReason::Overlap) + job.missed(MissReason::Late), 0, "{overlap:?}");
         assert!(backfilled >= 4, "{overlap:?}: {backfilled}");
     }
-    // A failed backfilled run waits for its next attempt. Meanwhile the others go on.
+    // A failed backfilled run waits for its next attempt. Meanwhile the other runs continue.
     let retries = Retries { at_most: 1, pause: 45 * MINUTE };
     let mut job = hourly(Policy { retries, ..policy() });
     job.fail = 1;
@@ -146,7 +146,7 @@ fn backfill_leaves_time_for_due_occurrences() {
     );
 }
 
-/// A pause leaves out what was due in it, even if nobody has led.
+/// Occurrences that were due during a pause are skipped, even if no process led during the pause.
 #[test]
 fn resumed_job_does_not_catch_up() {
     let mut job = hourly(policy());
@@ -161,7 +161,7 @@ fn resumed_job_does_not_catch_up() {
     job.pass("2026-05-01T16:10:00Z");
     assert_eq!(job.started(), ["16:00"]);
     assert_eq!(job.missed(MissReason::Paused), 5);
-    // Half a year of it, which needs some writes.
+    // A pause of half a year has so many occurrences that counting them takes several writes.
     let mut job = Job::new(cron("* * * * *", "UTC"), policy(), "2026-05-01T09:30:30Z");
     job.pause();
     job.pass("2026-11-01T09:30:30Z");

@@ -6,7 +6,7 @@ use super::leader::{HOUR, Job, MINUTE, policy};
 use super::{cron, utc};
 use crate::plan::{CatchUp, Delivery, MissReason, Overlap, Policy, Retries, RunOutcome};
 
-/// A run of each five minutes takes twelve.
+/// The job is due every five minutes, and each run takes twelve minutes.
 #[test]
 fn busy_job_follows_its_overlap_policy() {
     let all = CatchUp::All { within: Duration::MAX, at_most: 10 };
@@ -49,7 +49,7 @@ fn busy_job_follows_its_overlap_policy() {
     }
 }
 
-/// The runs after an outage wait for each other under each policy, also if they are of one moment.
+/// Under each policy, the late runs after an outage wait for each other, although all could start at the same moment.
 #[test]
 fn backlog_runs_in_order_under_every_policy() {
     for (overlap, expected) in [
@@ -72,21 +72,21 @@ fn backlog_runs_in_order_under_every_policy() {
     }
 }
 
-/// A run ends in the second in which the next one is due, and another place was free all the time.
+/// A run ends in the second in which the next occurrence is due. The policy had room for another run all the time.
 #[test]
 fn free_place_is_used_when_run_ends_late() {
     let overlap = Overlap::Allow { at_most: 2 };
     let mut job = Job::new(cron("* * * * *", "UTC"), Policy { overlap, ..policy() }, "2026-05-01T09:59:30Z");
     job.takes = Duration::from_millis(60_002);
     job.pass("2026-05-01T10:00:59.999Z");
-    // The leader notices both at once.
+    // The leader notices the end of the run and the due occurrence in the same step.
     job.now = utc("2026-05-01T10:01:00.002Z");
     job.pass("2026-05-01T10:03:30Z");
     assert_eq!(job.started(), ["10:00", "10:01", "10:02", "10:03"]);
     assert_eq!(job.missed(MissReason::Overlap), 0);
 }
 
-/// A run ends before the next one is due. The store fails meanwhile.
+/// A run ends before the next occurrence is due. The store fails meanwhile.
 #[test]
 fn run_ends_when_it_ends_not_when_it_is_recorded() {
     let mut job = Job::new(cron("0 * * * *", "UTC"), policy(), "2026-05-01T09:30:00Z");
@@ -105,7 +105,7 @@ fn failed_runs_are_retried_with_doubled_pause() {
     job.pass("2026-05-01T11:30:00Z");
     assert_eq!(job.started(), ["10:00", "10:00 at 10:01 (2)", "10:00 at 10:03 (3)", "10:00 at 10:07 (4)", "11:00"]);
     assert_eq!((job.ended(RunOutcome::Failed), job.ended(RunOutcome::Succeeded)), (1, 1));
-    // A new leader keeps the place of a run that waits.
+    // A new leader keeps the retry that a run is waiting for.
     job.fail = 1;
     job.pass("2026-05-01T12:00:30Z");
     job.lead();
@@ -131,7 +131,7 @@ fn newer_occurrence_replaces_waiting_retry() {
         job.fail = 1;
         job.pass("2026-05-01T11:30:00Z");
         assert_eq!(job.started(), ["10:00", "11:00"], "{delivery:?}");
-        // Its leader crashes. What is due when the next one leads waits for the repetition.
+        // The leader crashes during a run. The occurrence that is due at the takeover waits for that run's repetition.
         job.takes = HOUR / 2;
         job.pass("2026-05-01T12:10:00Z");
         job.outage("2026-05-01T13:10:00Z");

@@ -1,4 +1,5 @@
-//! Whatever a record has, whatever the clock shows, and whatever is asked for: a leader comes to rest, and forgets nothing.
+//! Property tests with random records, clocks and requests of operators: a leader stops writing after a limited number
+//! of steps, and no counter or position in the record goes back.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use crate::plan::{
     RequestKind, Retries, RunOutcome, Timetable,
 };
 
-/// With at most twelve late runs, and a month that was missed.
+/// Enough steps to start twelve late runs and to count a month of missed occurrences.
 const MOST_WRITES: usize = 100;
 
-/// A time of one month, often a whole minute.
+/// A time within one month. Half of the times are whole minutes, at which occurrences are due.
 fn time() -> impl Strategy<Value = Timestamp> {
     let start = utc("2026-10-10T00:00Z");
     prop_oneof![
@@ -45,28 +46,28 @@ fn open() -> impl Strategy<Value = Vec<OpenRun>> {
     let run = (occurrence(), 1_u32..5, prop::option::of(0_u64..5), time(), any::<(bool, bool)>());
     let runs = prop::collection::vec(run, 0..4);
     runs.prop_map(|runs| {
-        let runs = runs.into_iter();
-        let open = |(occurrence, attempt, token, at, (is_repeatable, was_interrupted))| OpenRun {
+        let open = |(occurrence, attempt, fencing_token, at, (is_repeatable, was_interrupted))| OpenRun {
             is_last_attempt: false,
             occurrence,
             attempt,
-            token,
+            token: fencing_token,
             at,
             is_repeatable,
             was_interrupted,
             is_draining: false,
         };
-        runs.map(open).collect()
+        runs.into_iter().map(open).collect()
     })
 }
 
-/// The part of a record that nothing else follows from.
+/// A record with random values in the fields that the planner decides by. The totals and the history are empty.
 fn state() -> impl Strategy<Value = JobState> {
     let timetable = prop_oneof![
         timetable().prop_map(|timetable| timetable.to_string()),
         Just(String::new()),
         Just("of a newer version".to_owned())
     ];
+
     (timetable, time(), time(), time(), open(), any::<bool>()).prop_map(
         |(timetable, decided, backlog, served, open, is_paused)| JobState {
             backlog,
@@ -89,6 +90,7 @@ fn policy() -> impl Strategy<Value = Policy> {
     let delivery = prop::sample::select(vec![Delivery::AtMostOnce, Delivery::AtLeastOnce]);
     let retries =
         (0_u32..4, 0_u64..10_000).prop_map(|(at_most, pause)| Retries { at_most, pause: Duration::from_secs(pause) });
+
     (delivery, catch_up, overlap, retries).prop_map(|(delivery, catch_up, overlap, retries)| Policy {
         delivery,
         catch_up,
@@ -103,6 +105,7 @@ fn control() -> impl Strategy<Value = Control> {
         (time(), time()).prop_map(|(from, until)| RequestKind::Backfill(from, until)),
     ];
     let requests = prop::collection::vec((kind, time()), 0..4);
+
     (any::<bool>(), any::<bool>(), requests).prop_map(|(was_paused, is_paused, requests)| {
         let mut control = Control::default();
         if was_paused {
@@ -112,6 +115,7 @@ fn control() -> impl Strategy<Value = Control> {
         if is_paused {
             control.pause("job", "", "", Timestamp::UNIX_EPOCH);
         }
+
         for (kind, now) in requests {
             control.request("job", kind, now);
         }
@@ -123,7 +127,7 @@ fn running(state: &JobState) -> usize {
     state.open.iter().filter(|run| run.is_in_progress()).count()
 }
 
-/// What must never become less.
+/// The counters and times of a record that must never fall.
 fn kept(state: &JobState) -> Vec<u64> {
     let totals = state.totals;
     let missed = MissReason::ALL.map(|why| totals.missed(why));
@@ -171,10 +175,10 @@ proptest! {
 }
 
 proptest! {
-    // Each leaves out ten thousand occurrences, again and again.
+    // There are few cases, because each is slow: it counts ten thousand missed occurrences several times.
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Clocks may show anything.
+    /// The planner does not panic, whatever time the clock or the record shows.
     #[test]
     fn planner_survives_absurd_clocks(
         state in state(), timetable in timetable(), policy in policy(), control in control(),

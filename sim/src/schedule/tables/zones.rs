@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{cron, every, utc};
 
-/// What it shows, the expression, the time from which occurrences count, and the first of them.
+/// A description, the expression, the time after which occurrences count, and the expected first occurrences.
 type Row = (&'static str, &'static str, &'static str, &'static [&'static str]);
 
 fn check(zone: &str, rows: &[Row]) {
@@ -196,7 +196,7 @@ fn lord_howe_changes_by_half_an_hour() {
     );
 }
 
-/// Samoa went over the date line: after the 29th of December 2011 came the 31st.
+/// Samoa moved across the date line: after the 29th of December 2011 came the 31st.
 #[test]
 fn apia_left_out_a_day() {
     check(
@@ -273,7 +273,7 @@ fn casablanca_changes_for_ramadan() {
     );
 }
 
-/// The gap belongs to Saturday, and its end to Sunday.
+/// The skipped hour is the last of Saturday, so its occurrences run at the beginning of Sunday.
 #[test]
 fn nuuk_loses_the_last_hour_of_a_day() {
     check(
@@ -323,7 +323,7 @@ fn intervals_ignore_clock_changes() {
             Duration::from_secs(90),
             ["2026-03-28T00:01:30Z", "2026-03-29T00:01:30Z", "2026-03-30T00:01:30Z"],
         ),
-        // 420 s do not divide a day, so that the times of the day differ.
+        // 420 s do not divide a day, so the occurrences have other times of day on each day.
         (Duration::from_secs(420), Duration::ZERO, ["2026-03-28T23:59Z", "2026-03-29T00:06Z", "2026-03-29T00:13Z"]),
     ];
     for (period, offset, expected) in table {
