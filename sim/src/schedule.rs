@@ -1,14 +1,18 @@
 //! A simulator of scheduled jobs: three replicas whose clocks differ and step, and a store. Leaders crash, freeze, are
-//! deposed and hand off, and the writes of earlier ones arrive late. Everything follows from the seed.
+//! deposed and hand off, and the writes of earlier leaders arrive late. The seed determines all events.
 //!
-//! What decides is the real code. The simulator keeps the time, the network and the truth about runs, and checks S1 to
-//! S8 (see `src/schedule/plan/mod.rs`).
+//! The crate's own `src/schedule/plan` makes all decisions. The simulator supplies the time and the network
+//! ([`world`]), and checks the invariants S1 to S8 of `docs/internals/rules.md`:
+//!
+//! - [`checks`] compares each start and each write with what has really happened to the runs.
+//! - [`audit`] checks the reasons for missed occurrences (S3), and that nothing waits without a reason.
+//! - [`oracle`] computes, without the records, which occurrences had to run (S6).
 //!
 //! Operators pause, trigger, cancel, backfill, deploy, reload and edit jobs. Some handoffs drain for minutes. The
 //! simulator moves an edited job's record in one step; `tests/behaviour` covers a crash between the writes of that
 //! move.
 //!
-//! Each seed also runs a [`crontab`] whose lines have no names, and checks S2, S4, S9 and S10 there.
+//! Each seed also runs a [`crontab`] whose lines have no names, and checks S2, S4 to S6, S9 and S10 there.
 
 mod audit;
 mod checks;
@@ -28,16 +32,19 @@ use world::World;
 
 use crate::simulator::search_seeds;
 
-/// Runs these seeds. Returns what happened in all of them, or the first seed that breaks an invariant, and
-/// how.
+/// Runs these seeds. Returns the sum of their counts, or the first seed that violates an invariant, with the violation.
 pub(crate) fn search(seeds: std::ops::Range<u64>, threads: usize) -> Result<Counts, (u64, String)> {
     search_seeds(seeds, threads, |seed| one(seed, false).0, Counts::add)
 }
 
-/// Runs one seed. Returns what happened or broke, and the log if it is wanted.
+/// Runs one seed. Returns its counts or its first violation, and the log, which is empty without `logging`.
 pub(crate) fn one(seed: u64, logging: bool) -> (Result<Counts, String>, Vec<String>) {
-    let (counts, log) = World::new(seed, logging).run();
-    (counts.and_then(|counts| Ok(counts.with_crontab(crontab::run(seed)?))), log)
+    let (result, log) = World::new(seed, logging).run();
+    let result = result.and_then(|counts| {
+        let crontab_counts = crontab::run(seed)?;
+        Ok(counts.with_crontab(crontab_counts))
+    });
+    (result, log)
 }
 
 #[cfg(test)]

@@ -1,49 +1,56 @@
-//! What an operator would ask of a record: why did this occurrence not run, and what is the job waiting for?
+//! Checks of a job's record: whether it gives a true reason for each missed occurrence (S3), and whether anything waits
+//! without a reason (liveness).
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::scenario::{MINUTE, SECOND};
 use crate::plan::{CatchUp, JobControl, JobState, MissReason, OpenRun, Overlap, Policy, Timetable};
 
-/// Clocks differ by up to five seconds, and so long may a response take.
+/// The tolerance of checks that compare times. A steady clock is up to five seconds wrong, and a response may take
+/// another five seconds.
 pub(super) const SLACK: i64 = 20 * SECOND;
-/// After a clock was wrong by hours, records have its times for so long.
-pub(super) const AFTERMATH: i64 = 180 * MINUTE;
+/// After a clock that was wrong by hours is corrected, records may hold its wrong times for this long.
+pub(super) const CLOCK_ERROR_AFTERMATH: i64 = 180 * MINUTE;
 
-/// The leader that decides, and its surroundings. Times are true ones, in milliseconds.
+/// The circumstances in which a leader decides about a job. Times are true times, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Decision {
     pub(super) policy: Policy,
     pub(super) now: i64,
-    /// How much its clock is ahead.
-    pub(super) ahead: i64,
-    /// Since when it leads without a fault.
+    /// How far the leader's clock is ahead of the true time.
+    pub(super) clock_error: i64,
+    /// Since when the process has led the job without a fault. `i64::MAX` if its term is ending or over, or if the job
+    /// was removed.
     pub(super) calm_since: i64,
-    /// Since when all clocks are right, to some seconds.
+    /// Since when all clocks have been right to within a few seconds.
     pub(super) steady_since: i64,
 }
 
 impl Decision {
+    /// The time that the leader's clock shows.
     fn clock(&self) -> Timestamp {
-        Timestamp::from_millisecond(self.now + self.ahead).unwrap_or_default()
+        Timestamp::from_millisecond(self.now + self.clock_error).unwrap_or_default()
     }
 
+    /// The true time at which the leader's clock shows `at`.
     fn true_time(&self, at: Timestamp) -> i64 {
-        at.as_millisecond() - self.ahead
+        at.as_millisecond() - self.clock_error
     }
 
+    /// Whether no wrong clock can have affected the record at `time`.
     fn is_steady(&self, time: i64) -> bool {
-        self.steady_since < time.saturating_sub(AFTERMATH)
+        self.steady_since < time.saturating_sub(CLOCK_ERROR_AFTERMATH)
     }
 }
 
-/// As the documentation promises it, and not as the planner computes it.
-pub(super) fn most_runs(policy: Policy) -> usize {
+/// The limit that the documentation promises. It is computed here, so that a mistake in the planner's own computation
+/// does not pass the checks.
+pub(super) fn max_concurrent_runs(policy: Policy) -> usize {
     if let Overlap::Allow { at_most } = policy.overlap { at_most.max(1) } else { 1 }
 }
 
-/// The timetable of a record, without what it has dropped.
-pub(super) fn owed(state: &JobState) -> Option<Timetable> {
+/// The timetable of a record, without the occurrences that the record has dropped.
+pub(super) fn owed_timetable(state: &JobState) -> Option<Timetable> {
     let timetable: Timetable = state.timetable.parse().ok()?;
     Some(if state.gaps.is_empty() { timetable } else { timetable.without_gaps(&state.gaps) })
 }
@@ -55,144 +62,237 @@ fn max_lateness(policy: Policy) -> SignedDuration {
     }
 }
 
-/// When one job had open runs, and which leader.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Busy(Vec<BusyTime>);
-
-#[derive(Debug, Clone, Copy)]
-struct BusyTime {
-    token: u64,
-    from: i64,
-    /// `i64::MAX`: until now.
-    until: i64,
-    open: usize,
-    /// Those of them that are not backfilled.
-    regular: usize,
-    /// How many the policy of that time allowed.
-    most: usize,
+fn count_regular_runs(state: &JobState) -> usize {
+    state.open.iter().filter(|run| !run.occurrence.is_backfilled()).count()
 }
 
-impl Busy {
-    pub(super) fn written(&mut self, state: &JobState, policy: Policy, now: i64) {
-        self.ended(state.token, now);
-        let (open, most) = (state.open.len(), most_runs(policy));
-        if open > 0 {
-            let regular = state.open.iter().filter(|run| !run.occurrence.is_backfilled()).count();
-            self.0.push(BusyTime { token: state.token, from: now, until: i64::MAX, open, regular, most });
+/// The periods in which one job had open runs.
+#[derive(Debug, Clone, Default)]
+pub(super) struct BusyHistory(Vec<BusyPeriod>);
+
+#[derive(Debug, Clone, Copy)]
+struct BusyPeriod {
+    fencing_token: u64,
+    from: i64,
+    /// `i64::MAX` while the period lasts.
+    until: i64,
+    open_runs: usize,
+    /// The open runs that are not backfilled.
+    regular_runs: usize,
+    /// How many concurrent runs the job's policy allowed during the period.
+    max_runs: usize,
+}
+
+impl BusyPeriod {
+    /// The number of runs at which the job counts as full. A job that was removed and has returned decides its old
+    /// occurrences by its current policy, so the stricter of the two limits applies.
+    fn limit(&self, current: Policy) -> usize {
+        self.max_runs.min(max_concurrent_runs(current))
+    }
+}
+
+impl BusyHistory {
+    pub(super) fn on_record(&mut self, state: &JobState, policy: Policy, now: i64) {
+        self.end_period(state.token, now);
+        if state.open.is_empty() {
+            return;
         }
+
+        self.0.push(BusyPeriod {
+            fencing_token: state.token,
+            from: now,
+            until: i64::MAX,
+            open_runs: state.open.len(),
+            regular_runs: count_regular_runs(state),
+            max_runs: max_concurrent_runs(policy),
+        });
     }
 
-    /// It has no open runs any more, or no leader.
-    pub(super) fn ended(&mut self, token: u64, now: i64) {
-        if let Some(last) = self.0.last_mut().filter(|last| last.token == token && last.until == i64::MAX) {
+    /// Ends the current period, if it belongs to the term with this fencing token.
+    pub(super) fn end_period(&mut self, fencing_token: u64, now: i64) {
+        if let Some(last) = self.0.last_mut()
+            && last.fencing_token == fencing_token
+            && last.until == i64::MAX
+        {
             last.until = now;
         }
     }
 
-    fn around(&self, from: i64, until: i64) -> impl Iterator<Item = &BusyTime> {
+    fn periods_near(&self, from: i64, until: i64) -> impl Iterator<Item = &BusyPeriod> {
         let latest = self.0.iter().rev().take(2_000);
-        latest.filter(move |time| time.from <= until + SLACK && from - SLACK <= time.until)
+        latest.filter(move |period| period.from <= until + SLACK && from - SLACK <= period.until)
     }
 
-    /// What a write does not explain.
-    pub(super) fn question(&self, before: &JobState, after: &JobState, decision: &Decision) -> Option<String> {
-        let Decision { now, calm_since, .. } = *decision;
-        // What could still run before the write, and no longer can.
+    /// Whether the job had no room for another run at some time near `from..=until`.
+    fn was_full(&self, from: i64, until: i64, policy: Policy) -> bool {
+        self.periods_near(from, until).any(|period| period.open_runs >= period.limit(policy))
+    }
+
+    /// S3: a write starts each occurrence that it decides, or counts it as missed with a true reason. Returns the
+    /// violation, if there is one.
+    pub(super) fn find_miscount(&self, before: &JobState, after: &JobState, decision: &Decision) -> Option<String> {
+        // The write has decided the occurrences that could still run before it, and no longer can.
         let until = after.gaps.iter().map(|gap| gap.until).fold(after.decided, Timestamp::max);
-        let timetable = owed(before)?;
+        let timetable = owed_timetable(before)?;
         let mut decided: Vec<Timestamp> = timetable.between(before.decided, until).collect();
         if until > after.decided {
-            let kept: Vec<Timestamp> = owed(after)?.between(after.decided, until).collect();
-            let once = owed(after)?.one_time();
-            if let Some(at) = kept.iter().find(|at| decided.binary_search(at).is_err() && Some(**at) != once) {
+            let still_owed = owed_timetable(after)?;
+            let kept: Vec<Timestamp> = still_owed.between(after.decided, until).collect();
+            let is_invented =
+                |at: &&Timestamp| decided.binary_search(at).is_err() && Some(**at) != still_owed.one_time();
+            if let Some(at) = kept.iter().find(is_invented) {
                 return Some(format!("S3: {at} was not due before"));
             }
             decided.retain(|at| kept.binary_search(at).is_err());
         }
-        let has_fallen = |why| after.totals.missed(why) < before.totals.missed(why);
+
+        // No counter falls, and together they rise by the number of decided occurrences.
+        let has_fallen = |reason| after.totals.missed(reason) < before.totals.missed(reason);
         if after.totals.scheduled < before.totals.scheduled || MissReason::ALL.into_iter().any(has_fallen) {
             return Some("S3: the record forgets what it has counted".to_owned());
         }
         let started = after.totals.scheduled - before.totals.scheduled;
-        let missed = |why| after.totals.missed(why) - before.totals.missed(why);
-        let all = MissReason::ALL.map(missed).iter().sum::<u64>();
-        if started + all != decided.len() as u64 {
-            return Some(format!("S3: {started} started and {all} left out of {decided:?}"));
+        let missed_for = |reason| after.totals.missed(reason) - before.totals.missed(reason);
+        let missed_count = MissReason::ALL.map(missed_for).iter().sum::<u64>();
+        if started + missed_count != decided.len() as u64 {
+            return Some(format!("S3: {started} started and {missed_count} left out of {decided:?}"));
         }
-        if calm_since == i64::MAX {
-            // It was frozen, and another one leads. Its own view is another one.
+
+        if decision.calm_since == i64::MAX {
+            // The writer no longer leads the job. It may have been frozen, so its reasons may differ from the truth.
             return None;
         }
-        let left_out = &decided[..decided.len() - usize::from(started > 0)];
-        let time = |at: &Timestamp| decision.true_time(*at);
-        // What a removed job has left undecided is judged by the policy with which it returns.
-        let most = |time: &BusyTime| time.most.min(most_runs(decision.policy));
-        let was_full = |from, until| self.around(from, until).any(|time| time.open >= most(time));
-        if missed(MissReason::Overlap) > 0 {
-            // An earlier leader has left runs that wait for their next attempt.
-            let open = before.open.iter().filter(|run| !run.occurrence.is_backfilled()).count();
-            let is_full = open >= most_runs(decision.policy);
-            // Backfills take the time that is left. One may delay the run that is in the way now.
-            let is_busy = |at| match self.around(at, at).any(|time| time.regular >= most(time)) {
-                false => is_full && (at > calm_since - SLACK || was_full(at, at)),
-                true => true,
-            };
-            let is_wrong = |at: &&Timestamp| decision.is_steady(time(at)) && !is_busy(time(at));
-            return left_out.iter().find(is_wrong).map(|at| format!("S3: no run was in the way of {at}"));
+
+        // If the write starts a run, that run is the newest of the decided occurrences.
+        let missed = &decided[..decided.len() - usize::from(started > 0)];
+        if missed_for(MissReason::Overlap) > 0 {
+            return self.find_false_overlap(missed, before, decision);
         }
-        if missed(MissReason::Late) > 0 {
-            let was_led = |at: &&Timestamp| time(at) > calm_since.saturating_add(MINUTE) && !was_full(time(at), now);
-            if let Some(at) = left_out.iter().find(was_led) {
-                return Some(format!("S3: {at} is late, but a leader was there"));
-            }
-            let is_newest = started == 0 && timetable.next_after(after.decided).is_none_or(|at| at > decision.clock());
-            let age = decision.clock().duration_since(after.decided);
-            if is_newest && age <= max_lateness(decision.policy) && !was_full(time(&after.decided), now) {
-                return Some(format!("catch-up: {} could run, and is left out", after.decided));
-            }
+        if missed_for(MissReason::Late) == 0 {
+            return None;
+        }
+        if let Some(violation) = self.find_false_lateness(missed, decision) {
+            return Some(violation);
+        }
+
+        // The catch-up policy must run the newest occurrence, unless it is too old or the job was full.
+        let is_newest = started == 0 && timetable.next_after(after.decided).is_none_or(|at| at > decision.clock());
+        let is_recent = decision.clock().duration_since(after.decided) <= max_lateness(decision.policy);
+        if is_newest && is_recent && !self.was_full(decision.true_time(after.decided), decision.now, decision.policy) {
+            return Some(format!("catch-up: {} could run, and is left out", after.decided));
         }
         None
     }
+
+    /// S3: an occurrence is missed for an overlap only if the job was full when the occurrence was due.
+    fn find_false_overlap(&self, missed: &[Timestamp], before: &JobState, decision: &Decision) -> Option<String> {
+        let policy = decision.policy;
+        let is_record_full = count_regular_runs(before) >= max_concurrent_runs(policy);
+
+        for at in missed {
+            let due = decision.true_time(*at);
+            if !decision.is_steady(due) {
+                continue;
+            }
+
+            // A backfill may use only spare time, so a backfilled run alone justifies no overlap.
+            if self.periods_near(due, due).any(|period| period.regular_runs >= period.limit(policy)) {
+                continue;
+            }
+
+            // The regular runs that fill the record now also count, if an earlier leader may have left them waiting for
+            // a retry, or if a backfill has delayed them.
+            if is_record_full && (due > decision.calm_since - SLACK || self.was_full(due, due, policy)) {
+                continue;
+            }
+            return Some(format!("S3: no run was in the way of {at}"));
+        }
+        None
+    }
+
+    /// S3: no occurrence is missed as late while an undisturbed leader has room to start it.
+    fn find_false_lateness(&self, missed: &[Timestamp], decision: &Decision) -> Option<String> {
+        let could_start = |at: &&Timestamp| {
+            let due = decision.true_time(**at);
+            due > decision.calm_since.saturating_add(MINUTE) && !self.was_full(due, decision.now, decision.policy)
+        };
+        let at = missed.iter().find(could_start)?;
+        Some(format!("S3: {at} is late, but a leader was there"))
+    }
 }
 
-/// What has waited for more than a minute, although nothing is in its way.
-pub(super) fn overdue(state: &JobState, control: &JobControl, decision: &Decision) -> Option<String> {
-    let recent = decision.clock() - SignedDuration::from_mins(1);
-    // What follows the end of a run, or of an attempt, may be on its way.
-    let failed_at = |run: &OpenRun| run.retry_at()?.checked_sub(decision.policy.retries.pause_after(run.attempt)?).ok();
-    let mut ends = state.past.last().map(|run| run.ended).into_iter().chain(state.open.iter().filter_map(failed_at));
-    let is_moving = ends.any(|ended| ended > recent);
-    if is_moving || decision.calm_since > decision.now - MINUTE || !decision.is_steady(decision.now) {
+/// Liveness: no request, retry or occurrence waits for more than a minute without a reason. Returns the violation, if
+/// there is one.
+pub(super) fn find_overdue(state: &JobState, control: &JobControl, decision: &Decision) -> Option<String> {
+    let minute_ago = decision.clock() - SignedDuration::from_mins(1);
+
+    // Soon after the end of an attempt or after a fault, the leader's next write may still be in flight.
+    let failed_at = |run: &OpenRun| {
+        let retry_at = run.retry_at()?;
+        let pause = decision.policy.retries.pause_after(run.attempt)?;
+        retry_at.checked_sub(pause).ok()
+    };
+    let has_recent_result = state.past.last().is_some_and(|run| run.ended > minute_ago);
+    let has_recent_failure = state.open.iter().filter_map(failed_at).any(|at| at > minute_ago);
+    let has_recent_fault = decision.calm_since > decision.now - MINUTE || !decision.is_steady(decision.now);
+    if has_recent_result || has_recent_failure || has_recent_fault {
         return None;
     }
+
+    // An operator's request is served even during a pause.
     let running = state.open.iter().filter(|run| run.is_in_progress()).count();
-    let is_free = running < most_runs(decision.policy);
-    if let Some(id) = control.requests.iter().map(|request| request.id).find(|id| *id > state.served && *id < recent)
-        && is_free
-    {
-        return Some(format!("liveness: the request {id} is not served"));
+    let has_room = running < max_concurrent_runs(decision.policy);
+    let overdue_request = control.requests.iter().find(|request| request.id > state.served && request.id < minute_ago);
+    if has_room && let Some(request) = overdue_request {
+        return Some(format!("liveness: the request {} is not served", request.id));
     }
     if control.is_paused {
         return None;
     }
-    let is_due = |run: &&OpenRun| run.retry_at().is_some_and(|at| at < recent);
-    if let Some(run) = state.open.iter().find(is_due).filter(|_| is_free) {
+
+    let overdue_retry = state.open.iter().find(|run| run.retry_at().is_some_and(|at| at < minute_ago));
+    if has_room && let Some(run) = overdue_retry {
         return Some(format!("liveness: {run:?} is not tried again"));
     }
-    let next = owed(state)?.next_after(state.decided).filter(|at| *at < recent)?;
-    let may_wait = matches!(decision.policy.overlap, Overlap::Queue | Overlap::Cancel) || next <= state.backlog;
-    let may_wait = may_wait || state.open.iter().any(|run| run.is_in_progress() && run.occurrence.is_backfilled());
-    let may_wait = may_wait || state.open.iter().filter_map(|run| state.delay(run)).any(|delay| next + delay > recent);
-    // A run that catches up on all has as long as it would have had in time.
-    let is_catching_up = |run: &OpenRun| {
-        let late = run.at.duration_since(run.occurrence.time());
-        let needed = owed(state)
-            .and_then(|times| times.between(run.occurrence.time(), Timestamp::MAX).nth(most_runs(decision.policy) - 1));
-        run.is_in_progress() && needed.is_some_and(|needed| needed + late > recent)
+
+    let timetable = owed_timetable(state)?;
+    let next = timetable.next_after(state.decided)?;
+    if next >= minute_ago || may_wait_for_open_runs(next, state, &timetable, decision, minute_ago) {
+        return None;
+    }
+    Some(format!("liveness: {next} is neither started nor left out"))
+}
+
+/// Whether the open runs of a job are a reason to leave its overdue occurrence `next` undecided.
+fn may_wait_for_open_runs(
+    next: Timestamp,
+    state: &JobState,
+    timetable: &Timetable,
+    decision: &Decision,
+    minute_ago: Timestamp,
+) -> bool {
+    if state.open.is_empty() {
+        return false;
+    }
+    let running = || state.open.iter().filter(|run| run.is_in_progress());
+
+    let is_queued = matches!(decision.policy.overlap, Overlap::Queue | Overlap::Cancel) || next <= state.backlog;
+    let waits_for_backfill = running().any(|run| run.occurrence.is_backfilled());
+    let is_delayed_by_backfill =
+        state.open.iter().filter_map(|run| state.delay(run)).any(|delay| next + delay > minute_ago);
+
+    // Under `CatchUp::All`, a late run gets as much time before it overlaps as it would have had if it had been on
+    // time.
+    let has_time_left = |run: &OpenRun| {
+        let lateness = run.at.duration_since(run.occurrence.time());
+        let mut later = timetable.between(run.occurrence.time(), Timestamp::MAX);
+        let first_overlapping = later.nth(max_concurrent_runs(decision.policy) - 1);
+        first_overlapping.is_some_and(|at| at + lateness > minute_ago)
     };
-    let wants_all = matches!(decision.policy.catch_up, CatchUp::All { .. });
-    let may_wait = may_wait || (wants_all && state.open.iter().any(is_catching_up));
+    let is_catching_up = matches!(decision.policy.catch_up, CatchUp::All { .. }) && running().any(has_time_left);
+
     // The record shows a backlog only after its leader's first write, which may be the start of a retry.
-    let may_wait = may_wait || (running == 0 && decision.true_time(next) <= decision.calm_since + SLACK);
-    (state.open.is_empty() || !may_wait).then(|| format!("liveness: {next} is neither started nor left out"))
+    let is_unrecorded_backlog = running().count() == 0 && decision.true_time(next) <= decision.calm_since + SLACK;
+
+    is_queued || waits_for_backfill || is_delayed_by_backfill || is_catching_up || is_unrecorded_backlog
 }

@@ -1,18 +1,20 @@
-//! What has really happened to the runs of all jobs, and whether the records and the rules agree with it.
+//! The ground truth about the runs of all jobs, and the checks that compare starts and records with it.
+//!
+//! The message of each check begins with the invariant that it checks (see `docs/internals/rules.md`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::audit::{Busy, Decision, SLACK, most_runs, overdue, owed};
-use super::crontab::Tally;
+use super::audit::{BusyHistory, Decision, SLACK, find_overdue, max_concurrent_runs, owed_timetable};
+use super::crontab::CrontabCounts;
 use super::scenario::{DAYS, Release};
 use super::store::StoredJob;
 use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
-/// What has happened, to show that the simulation is not empty.
+/// Counts of events, which show that a simulation has exercised the scheduler.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     days: u64,
@@ -24,9 +26,9 @@ pub(crate) struct Counts {
     started: u64,
     repeated: u64,
     interrupted: u64,
-    left_out: u64,
+    missed: u64,
     requested: u64,
-    crontab: Tally,
+    crontab: CrontabCounts,
 }
 
 impl Counts {
@@ -40,42 +42,49 @@ impl Counts {
         self.started += other.started;
         self.repeated += other.repeated;
         self.interrupted += other.interrupted;
-        self.left_out += other.left_out;
+        self.missed += other.missed;
         self.requested += other.requested;
         self.crontab.add(&other.crontab);
     }
 
-    pub(super) fn with_crontab(self, crontab: Tally) -> Self {
+    pub(super) fn with_crontab(self, crontab: CrontabCounts) -> Self {
         Self { crontab, ..self }
     }
 
     pub(crate) fn text(&self) -> String {
-        let Self { days, terms, reloads, started, repeated, interrupted, left_out, requested, .. } = *self;
-        let [edits, drains, aborted] = [self.edits, self.drains, self.aborted].map(grouped);
-        let [days, terms, reloads, started, repeated, interrupted, left_out, requested] =
-            [days, terms, reloads, started, repeated, interrupted, left_out, requested].map(grouped);
         format!(
             "{days} days of six jobs in {terms} terms with {reloads} reloads, {edits} edits and {drains} long drains: \
              {started} runs started, of these {repeated} repeated and {requested} on request; {aborted} cancelled by \
-             operators, {interrupted} interrupted and not repeated, {left_out} occurrences left out.\n{}",
-            self.crontab.text()
+             operators, {interrupted} interrupted and not repeated, {missed} occurrences left out.\n{crontab}",
+            days = grouped(self.days),
+            terms = grouped(self.terms),
+            reloads = grouped(self.reloads),
+            edits = grouped(self.edits),
+            drains = grouped(self.drains),
+            started = grouped(self.started),
+            repeated = grouped(self.repeated),
+            requested = grouped(self.requested),
+            aborted = grouped(self.aborted),
+            interrupted = grouped(self.interrupted),
+            missed = grouped(self.missed),
+            crontab = self.crontab.text(),
         )
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum AttemptState {
     Alive,
     Succeeded,
     Failed,
-    /// Its process has crashed, was frozen, or has dropped it.
+    /// The attempt's process has crashed, was frozen, or has dropped the attempt.
     Dropped,
 }
 
 /// A run that has really begun, and whose process still works on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AliveRun {
-    pub(super) token: u64,
+    pub(super) fencing_token: u64,
     pub(super) job: usize,
     pub(super) occurrence: Occurrence,
     pub(super) attempt: u32,
@@ -85,251 +94,295 @@ pub(super) struct AliveRun {
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
     number: u32,
-    fate: Fate,
-    /// What the version that has started it promises.
+    state: AttemptState,
+    /// The delivery policy of the version of the job that started this attempt.
     delivery: Delivery,
 }
 
-/// The truth about all runs.
-pub(super) struct Truth {
-    /// Each attempt of each occurrence.
-    runs: Vec<BTreeMap<Occurrence, Vec<Attempt>>>,
+/// What has really happened to all runs, whatever the records say. The outer vectors are indexed by job.
+pub(super) struct GroundTruth {
+    attempts: Vec<BTreeMap<Occurrence, Vec<Attempt>>>,
     alive: Vec<AliveRun>,
-    busy: Vec<Busy>,
-    /// The pauses of each job that are over.
-    pauses: Vec<Vec<Range<i64>>>,
-    /// The runs that operators have cancelled or withdrawn, and when.
-    cancelled: BTreeMap<(usize, Occurrence), i64>,
-    /// The attempts that were told so.
+    busy: Vec<BusyHistory>,
+    past_pauses: Vec<Vec<Range<i64>>>,
+    /// When an operator first cancelled each run, or withdrew its trigger.
+    cancelled_at: BTreeMap<(usize, Occurrence), i64>,
+    /// The attempts that a leader has told to stop because of an operator's cancellation.
     aborted: Vec<AliveRun>,
     counts: Counts,
-    pub(super) broken: Option<String>,
+    /// The message of the first check that has failed.
+    pub(super) violation: Option<String>,
 }
 
-impl AliveRun {
-    pub(super) fn new(token: u64, job: usize, occurrence: Occurrence, attempt: u32) -> Self {
-        Self { token, job, occurrence, attempt }
-    }
-}
-
-impl Truth {
+impl GroundTruth {
     pub(super) fn new(jobs: usize) -> Self {
-        let (runs, busy, pauses) = (vec![BTreeMap::new(); jobs], vec![Busy::default(); jobs], vec![Vec::new(); jobs]);
-        let (cancelled, aborted) = (BTreeMap::new(), Vec::new());
-        Self { runs, alive: Vec::new(), busy, pauses, cancelled, aborted, counts: Counts::default(), broken: None }
+        Self {
+            attempts: vec![BTreeMap::new(); jobs],
+            alive: Vec::new(),
+            busy: vec![BusyHistory::default(); jobs],
+            past_pauses: vec![Vec::new(); jobs],
+            cancelled_at: BTreeMap::new(),
+            aborted: Vec::new(),
+            counts: Counts::default(),
+            violation: None,
+        }
     }
 
-    pub(super) fn edited(&mut self) {
+    /// Records a violation unless `holds` is true. Only the first violation is kept.
+    pub(super) fn check(&mut self, holds: bool, message: impl FnOnce() -> String) {
+        if !holds && self.violation.is_none() {
+            self.violation = Some(message());
+        }
+    }
+
+    pub(super) fn count_edit(&mut self) {
         self.counts.edits += 1;
     }
 
-    pub(super) fn drains(&mut self) {
+    pub(super) fn count_long_drain(&mut self) {
         self.counts.drains += 1;
     }
 
     /// An operator has cancelled this run, or withdrawn its trigger.
-    pub(super) fn cancelled(&mut self, job: usize, run: Occurrence, now: i64) {
-        self.cancelled.entry((job, run)).or_insert(now);
+    pub(super) fn on_cancel(&mut self, job: usize, occurrence: Occurrence, now: i64) {
+        self.cancelled_at.entry((job, occurrence)).or_insert(now);
     }
 
-    /// A leader tells a run that an operator has cancelled it.
-    pub(super) fn aborted(&mut self, run: AliveRun) {
-        let is_meant = self.cancelled.contains_key(&(run.job, run.occurrence));
-        self.check(is_meant, || format!("S8: nobody has cancelled {run:?}"));
+    /// S8: a leader aborts only runs that an operator has cancelled.
+    pub(super) fn on_abort(&mut self, run: AliveRun) {
+        let is_cancelled = self.cancelled_at.contains_key(&(run.job, run.occurrence));
+        self.check(is_cancelled, || format!("S8: nobody has cancelled {run:?}"));
+
         self.aborted.push(run);
         self.counts.aborted += 1;
     }
 
-    /// Whether an operator has cancelled this run before that time. Backfills may ask for the same occurrence again.
-    pub(super) fn was_cancelled(&self, run: AliveRun, before: i64) -> bool {
-        !run.occurrence.is_backfilled() && self.cancelled.get(&(run.job, run.occurrence)).is_some_and(|at| *at < before)
+    /// Whether an operator cancelled `run` before `time`. Always false for a backfilled run, because a later backfill
+    /// may ask for the same occurrence again.
+    pub(super) fn was_cancelled_before(&self, run: AliveRun, time: i64) -> bool {
+        let cancelled_at = self.cancelled_at.get(&(run.job, run.occurrence));
+        !run.occurrence.is_backfilled() && cancelled_at.is_some_and(|at| *at < time)
     }
 
-    /// The leader has had time to follow the cancellations before that time.
-    pub(super) fn check_cancelled(&mut self, token: u64, job: usize, before: i64) {
-        let mut runs = self.alive(token).into_iter().filter(|run| run.job == job && !self.aborted.contains(run));
-        let run = runs.find(|run| self.was_cancelled(*run, before));
+    /// S8: the leader has told each run of `job` to stop that was cancelled before `time`.
+    pub(super) fn check_cancelled_runs_stop(&mut self, fencing_token: u64, job: usize, time: i64) {
+        let alive = self.alive_runs(fencing_token);
+        let mut not_aborted = alive.into_iter().filter(|run| run.job == job && !self.aborted.contains(run));
+        let run = not_aborted.find(|run| self.was_cancelled_before(*run, time));
         self.check(run.is_none(), || format!("S8: {run:?} was cancelled, and is not told to stop"));
     }
 
-    pub(super) fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
-        if !holds && self.broken.is_none() {
-            self.broken = Some(what());
-        }
-    }
-
-    pub(super) fn start(&mut self, run: AliveRun, policy: Policy, is_long_paused: bool, is_ending: bool) {
-        let AliveRun { token, job, occurrence, attempt } = run;
-        let most = most_runs(policy);
+    /// Records the start of an attempt, and checks S2, S4 and S5 for it.
+    pub(super) fn on_start(&mut self, run: AliveRun, policy: Policy, is_long_paused: bool, is_term_ending: bool) {
+        let AliveRun { fencing_token, job, occurrence, attempt } = run;
         let in_progress = self.alive.iter().filter(|run| run.job == job).count();
-        let earlier = self.runs[job].entry(occurrence).or_default();
+        let earlier = self.attempts[job].entry(occurrence).or_default();
         if attempt == 1 && matches!(occurrence, Occurrence::Backfilled(_)) {
-            // Operators may ask for the same occurrence again.
-            earlier.retain(|other| other.fate == Fate::Alive);
+            // Operators may backfill the same occurrence again, so its finished attempts don't count.
+            earlier.retain(|other| other.state == AttemptState::Alive);
         }
-        let is_new = earlier.iter().all(|other| other.number < attempt);
-        // Each version that knows of the run must allow it.
-        let is_repeatable = |other: &Attempt| {
-            [policy.delivery, other.delivery].iter().all(|delivery| *delivery == Delivery::AtLeastOnce)
-        };
-        let may_repeat = earlier.iter().all(|other| other.fate == Fate::Failed || is_repeatable(other));
-        let text = format!("job {job}, {occurrence}, attempt {attempt} in term {token}, after {earlier:?}");
-        earlier.push(Attempt { number: attempt, fate: Fate::Alive, delivery: policy.delivery });
+
+        // An attempt that has not failed may be repeated only if both versions of the job deliver at least once.
+        let is_repeatable =
+            |other: &Attempt| policy.delivery == Delivery::AtLeastOnce && other.delivery == Delivery::AtLeastOnce;
+        let may_repeat = earlier.iter().all(|other| other.state == AttemptState::Failed || is_repeatable(other));
+        let has_larger_number = earlier.iter().all(|other| other.number < attempt);
+        let context = format!("job {job}, {occurrence}, attempt {attempt} in term {fencing_token}, after {earlier:?}");
+
+        earlier.push(Attempt { number: attempt, state: AttemptState::Alive, delivery: policy.delivery });
         self.alive.push(run);
         self.counts.started += 1;
         self.counts.repeated += u64::from(attempt > 1);
-        self.counts.terms = self.counts.terms.max(token);
-        self.check(is_new && may_repeat, || format!("S2: started twice: {text}"));
-        self.check(in_progress < most, || format!("S4: {in_progress} others are in progress: {text}"));
-        self.check(!is_ending, || format!("S5: started while the term ends: {text}"));
-        let is_asked_for = matches!(occurrence, Occurrence::Triggered(_));
-        self.check(!is_long_paused || is_asked_for, || format!("S5: started while paused: {text}"));
+        self.counts.terms = self.counts.terms.max(fencing_token);
+
+        // S2: an occurrence starts again only with a larger attempt number, and only if the job allows a repetition.
+        self.check(has_larger_number, || format!("S2: started twice: {context}"));
+        self.check(may_repeat, || format!("S2: started twice: {context}"));
+
+        // S4: runs overlap only as the policy allows.
+        let has_room = in_progress < max_concurrent_runs(policy);
+        self.check(has_room, || format!("S4: {in_progress} others are in progress: {context}"));
+
+        // S5: no run starts while the term ends, and only a triggered run starts during a pause.
+        let is_triggered = matches!(occurrence, Occurrence::Triggered(_));
+        self.check(!is_term_ending, || format!("S5: started while the term ends: {context}"));
+        self.check(!is_long_paused || is_triggered, || format!("S5: started while paused: {context}"));
     }
 
-    /// Runs that wait for their next attempt are in the way of a new leader before it writes.
-    pub(super) fn elected(&mut self, token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
+    /// A term begins. Runs that wait for a retry keep their job busy even before the new leader's first write.
+    pub(super) fn on_election(&mut self, fencing_token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
         for ((busy, job), record) in self.busy.iter_mut().zip(jobs).zip(records) {
             if let Some(state) = &record.state {
-                let open = state.open.iter().filter(|run| !run.is_in_progress()).cloned().collect();
-                busy.written(&JobState { token, open, ..state.clone() }, job.policy, now);
+                let waiting = state.open.iter().filter(|run| !run.is_in_progress()).cloned().collect();
+                let inherited = JobState { token: fencing_token, open: waiting, ..state.clone() };
+                busy.on_record(&inherited, job.policy, now);
             }
         }
     }
 
-    /// Another policy may make a job busy without a write.
-    pub(super) fn reloaded(&mut self, token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
+    /// The leader has reloaded its jobs. A stricter overlap policy may make a job busy without a write.
+    pub(super) fn on_reload(&mut self, fencing_token: u64, jobs: &Release, records: &[StoredJob], now: i64) {
         self.counts.reloads += 1;
         for ((busy, job), record) in self.busy.iter_mut().zip(jobs).zip(records) {
-            if let Some(state) = record.state.as_ref().filter(|state| state.token == token) {
-                busy.written(state, job.policy, now);
+            if let Some(state) = &record.state
+                && state.token == fencing_token
+            {
+                busy.on_record(state, job.policy, now);
             }
         }
     }
 
-    /// An operator has ended this pause.
-    pub(super) fn paused(&mut self, job: usize, time: Range<i64>) {
-        self.pauses[job].push(time);
+    pub(super) fn on_pause_end(&mut self, job: usize, pause: Range<i64>) {
+        self.past_pauses[job].push(pause);
     }
 
-    /// What was due in a pause does not run after it, whoever has led.
-    pub(super) fn check_pauses(&mut self, run: AliveRun) {
+    /// S5: an occurrence that was due during a pause does not run afterwards, even if no leader saw the pause.
+    pub(super) fn check_not_due_in_pause(&mut self, run: AliveRun) {
         let Occurrence::Scheduled(due) = run.occurrence else { return };
         let due = due.as_millisecond();
-        // Leaders learn of a pause a little later, and clocks differ.
-        let pause = self.pauses[run.job].iter().find(|pause| pause.start + 2 * SLACK < due && due < pause.end - SLACK);
-        let pause = pause.cloned();
+
+        // The margins allow for leaders that learn of a pause a little later, and for clocks that differ.
+        let covers_due = |pause: &&Range<i64>| pause.start + 2 * SLACK < due && due < pause.end - SLACK;
+        let pause = self.past_pauses[run.job].iter().find(covers_due).cloned();
         self.check(pause.is_none(), || format!("S5: it was due in the pause {pause:?}: {run:?}"));
     }
 
-    fn set_fate(&mut self, run: AliveRun, fate: Fate) {
-        let attempts = self.runs[run.job].get_mut(&run.occurrence).into_iter().flatten();
-        attempts.filter(|attempt| attempt.number == run.attempt).for_each(|attempt| attempt.fate = fate);
+    fn set_attempt_state(&mut self, run: AliveRun, state: AttemptState) {
+        let Some(attempts) = self.attempts[run.job].get_mut(&run.occurrence) else { return };
+        for attempt in attempts {
+            if attempt.number == run.attempt {
+                attempt.state = state;
+            }
+        }
     }
 
-    /// The run returns. `false` if it was dropped before.
-    pub(super) fn end(&mut self, run: AliveRun, succeeded: bool) -> bool {
-        let Some(place) = self.alive.iter().position(|other| *other == run) else { return false };
-        self.alive.swap_remove(place);
-        self.set_fate(run, if succeeded { Fate::Succeeded } else { Fate::Failed });
+    /// Records that a run returns. Returns `false` if the run has already ended or was dropped.
+    pub(super) fn end_run(&mut self, run: AliveRun, has_succeeded: bool) -> bool {
+        let Some(index) = self.alive.iter().position(|other| *other == run) else { return false };
+        self.alive.swap_remove(index);
+
+        let state = if has_succeeded { AttemptState::Succeeded } else { AttemptState::Failed };
+        self.set_attempt_state(run, state);
         true
     }
 
-    /// All runs in progress of this term.
-    pub(super) fn alive(&self, token: u64) -> Vec<AliveRun> {
-        self.alive.iter().filter(|run| run.token == token).copied().collect()
+    /// All runs in progress of the term with this fencing token.
+    pub(super) fn alive_runs(&self, fencing_token: u64) -> Vec<AliveRun> {
+        self.alive.iter().filter(|run| run.fencing_token == fencing_token).copied().collect()
     }
 
-    /// Nobody works on the runs of this term any more.
-    pub(super) fn drop_runs(&mut self, token: u64, now: i64) {
-        let (dropped, alive) = self.alive.iter().partition(|run| run.token == token);
-        self.alive = alive;
-        let dropped: Vec<AliveRun> = dropped;
-        dropped.into_iter().for_each(|run| self.set_fate(run, Fate::Dropped));
-        self.busy.iter_mut().for_each(|busy| busy.ended(token, now));
+    /// Ends all runs of a term without a result, as a crash does.
+    pub(super) fn drop_runs(&mut self, fencing_token: u64, now: i64) {
+        for run in self.alive_runs(fencing_token) {
+            self.set_attempt_state(run, AttemptState::Dropped);
+        }
+        self.alive.retain(|run| run.fencing_token != fencing_token);
+
+        for busy in &mut self.busy {
+            busy.end_period(fencing_token, now);
+        }
     }
 
     /// How often the occurrence of this time has begun.
     #[cfg(test)]
     pub(super) fn attempts(&self, job: usize, at: Timestamp) -> usize {
-        self.runs[job].get(&Occurrence::Scheduled(at)).map_or(0, Vec::len)
+        self.attempts[job].get(&Occurrence::Scheduled(at)).map_or(0, Vec::len)
     }
 
-    /// An operator has deleted the record of a job: what ran may run again.
-    pub(super) fn forget(&mut self, job: usize) {
-        self.runs[job].clear();
+    /// An operator has deleted the record of a job, so occurrences that have run may run again.
+    pub(super) fn forget_attempts(&mut self, job: usize) {
+        self.attempts[job].clear();
     }
 
-    /// A record was written: its news must be true.
-    pub(super) fn written(&mut self, job: usize, before: Option<&JobState>, after: &JobState, decision: &Decision) {
-        self.written_run(job, before, after, decision.policy.delivery);
+    /// Checks S1 and S3 for a write that the table applies.
+    pub(super) fn on_write(&mut self, job: usize, before: Option<&JobState>, after: &JobState, decision: &Decision) {
+        self.check_recorded_outcome(job, before, after, decision.policy.delivery);
+
         if let Some(before) = before {
+            // S1: no leader overwrites the record of a later leader, and each write changes the record.
             self.check(before.token <= after.token, || {
                 format!("S1: term {} has replaced the record that term {} has left", after.token, before.token)
             });
             self.check(before != after, || format!("S1: job {job} was written without a change: {after:?}"));
-            let question = self.busy[job].question(before, after, decision);
-            self.check(question.is_none(), || {
-                format!("{} (job {job}, {decision:?}, {before:?}, {after:?})", question.unwrap_or_default())
-            });
+
+            // S3: the write counts each occurrence that it decides, with a true reason.
+            if let Some(violation) = self.busy[job].find_miscount(before, after, decision) {
+                self.check(false, || format!("{violation} (job {job}, {decision:?}, {before:?}, {after:?})"));
+            }
         }
-        let (totals, open) = (after.totals, after.open.len() as u64);
+
+        // S3: each run that has started has a result or is still open.
+        let totals = after.totals;
+        let started = totals.scheduled + totals.requested;
         let ended = totals.succeeded + totals.failed + totals.cancelled + totals.interrupted;
-        self.check(totals.scheduled + totals.requested == ended + open, || {
+        self.check(started == ended + after.open.len() as u64, || {
             format!("S3: some runs of job {job} have no result, and are not open: {after:?}")
         });
-        self.busy[job].written(after, decision.policy, decision.now);
+
+        self.busy[job].on_record(after, decision.policy, decision.now);
     }
 
-    fn written_run(&mut self, job: usize, before: Option<&JobState>, after: &JobState, delivery: Delivery) {
-        let Some(run) = after.past.last().filter(|run| before.is_none_or(|before| before.past.last() != Some(run)))
-        else {
+    /// S1: if a write records the outcome of a run, the run's real attempts agree with that outcome.
+    fn check_recorded_outcome(&mut self, job: usize, before: Option<&JobState>, after: &JobState, delivery: Delivery) {
+        let Some(run) = after.past.last() else { return };
+        let was_recorded = before.is_some_and(|before| before.past.last() == Some(run));
+        if was_recorded {
             return;
-        };
-        let attempts = self.runs[job].get(&run.occurrence).cloned().unwrap_or_default();
+        }
+
+        let attempts = self.attempts[job].get(&run.occurrence).cloned().unwrap_or_default();
         let is_true = match run.outcome {
-            RunOutcome::Succeeded => attempts.iter().any(|attempt| attempt.fate == Fate::Succeeded),
-            RunOutcome::Failed => attempts.last().is_some_and(|attempt| attempt.fate == Fate::Failed),
+            RunOutcome::Succeeded => attempts.iter().any(|attempt| attempt.state == AttemptState::Succeeded),
+            RunOutcome::Failed => attempts.last().is_some_and(|attempt| attempt.state == AttemptState::Failed),
             RunOutcome::Cancelled => true,
-            // An attempt that the record shows may never have begun.
+            // An interrupted run is given up only under at-most-once delivery. That policy is unknown here if the
+            // leader recorded an attempt and never began it.
             RunOutcome::Interrupted => {
-                let deliveries = attempts.iter().map(|attempt| attempt.delivery).chain([delivery]);
-                attempts.is_empty() || deliveries.into_iter().any(|delivery| delivery == Delivery::AtMostOnce)
+                attempts.is_empty()
+                    || delivery == Delivery::AtMostOnce
+                    || attempts.iter().any(|attempt| attempt.delivery == Delivery::AtMostOnce)
             }
         };
         self.check(is_true, || format!("S1: job {job} records {run:?}, but its attempts are {attempts:?}"));
     }
 
-    /// Looks for what should have happened.
-    pub(super) fn audit(&mut self, job: usize, state: &JobState, control: &JobControl, decision: &Decision) {
+    /// Liveness: no request, retry or occurrence of `job` waits without a reason.
+    pub(super) fn check_progress(&mut self, job: usize, state: &JobState, control: &JobControl, decision: &Decision) {
         if state.open.is_empty() && self.alive.iter().any(|run| run.job == job) {
-            // The record was deleted, and begins anew after this run.
+            // The record was deleted during a run. The job continues only when that run has ended.
             return;
         }
-        let overdue = overdue(state, control, decision);
-        self.check(overdue.is_none(), || {
-            format!("{} (job {job}, {decision:?}, {state:?})", overdue.unwrap_or_default())
-        });
+
+        if let Some(violation) = find_overdue(state, control, decision) {
+            self.check(false, || format!("{violation} (job {job}, {decision:?}, {state:?})"));
+        }
     }
 
+    /// Checks the final records. Returns the counts of the seed, or its first violation.
     pub(super) fn finish(mut self, records: &[StoredJob], end: Timestamp) -> Result<Counts, String> {
-        for (job, state) in records.iter().enumerate().filter_map(|(job, record)| Some((job, record.state.as_ref()?))) {
-            self.finish_job(job, state, end);
+        for (job, record) in records.iter().enumerate() {
+            if let Some(state) = &record.state {
+                self.finish_job(job, state, end);
+            }
         }
-        match self.broken {
-            Some(broken) => Err(broken),
+
+        match self.violation {
+            Some(violation) => Err(violation),
             None => Ok(Counts { days: DAYS, ..self.counts }),
         }
     }
 
     fn finish_job(&mut self, job: usize, state: &JobState, end: Timestamp) {
         let totals = state.totals;
-        self.counts.left_out += MissReason::ALL.map(|why| totals.missed(why)).iter().sum::<u64>();
+        self.counts.missed += MissReason::ALL.map(|reason| totals.missed(reason)).iter().sum::<u64>();
         self.counts.interrupted += totals.interrupted;
         self.counts.requested += totals.requested;
-        let is_waiting = !state.open.is_empty() || state.backfills.iter().any(|range| range.after < range.until);
+
+        // Liveness: a job that is not busy has decided all its occurrences, except for those of the last 30 s.
+        let is_busy = !state.open.is_empty() || state.backfills.iter().any(|range| range.after < range.until);
         let recent = end - SignedDuration::from_secs(30);
-        let next = owed(state).and_then(|timetable| timetable.next_after(state.decided));
-        self.check(is_waiting || next.is_none_or(|next| next > recent), || {
+        let next = owed_timetable(state).and_then(|timetable| timetable.next_after(state.decided));
+        self.check(is_busy || next.is_none_or(|next| next > recent), || {
             format!("liveness: nothing is in the way of job {job}, but {next:?} has not run at {end}: {state:?}")
         });
     }

@@ -1,14 +1,17 @@
-//! A crontab whose lines have no names, with an account of each occurrence.
+//! A simulation of a crontab whose lines have no names. The [`oracle`] accounts for each occurrence.
 //!
-//! People edit commands and times, several lines at once, and many lines have the same times, so leaders guess right and
-//! wrong. In every third seed they also undo edits. Runs fail, and leave background work. Requests and responses are
-//! lost, the table is down, wall clocks step by hours, and leaders crash or are replaced. Time passes in whole seconds.
+//! People edit commands and times, several lines at once. Many lines have the same times, so a leader sometimes guesses
+//! wrong which new line continues which old line. In every third seed people also undo edits. Runs fail, and leave
+//! background work. Requests and responses are lost, the table is down, wall clocks step by hours, and leaders crash or
+//! are replaced. Time passes in whole seconds.
 //!
-//! Some edits change a path in all lines. In every fourth seed all edits do, so that each line has an account of its own.
+//! Some edits change a path in all lines. In every fourth seed all edits do, so that the oracle can check S10 for each
+//! line, whatever the leader has guessed.
 
-mod account;
+mod counts;
 mod leader;
 mod line;
+mod oracle;
 mod plain_cron;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,55 +20,66 @@ use std::time::Duration;
 use fastrand::Rng;
 use jiff::Timestamp;
 
-use self::account::Account;
-pub(super) use self::account::Tally;
-use self::line::{END, Line, PERIODS, QUIET, Work, time};
+pub(super) use self::counts::CrontabCounts;
+use self::line::{END, Line, PERIODS, QUIET_FROM, Work, time};
+use self::oracle::Oracle;
 use crate::plan::{
     CatchUp, Control, Delivery, FailureReport, FailureTracker, JobState, JobTerm, Overlap, Policy, RemovedJobs,
     RenameSource, RequestKind, Retries, RunEnd, Timetable,
 };
 use crate::protocol::{ClockReading, TableTime};
 
-/// A leader that has not reached the table for so long has lost its lease.
+/// A leader that has not reached the table for this many seconds has lost its lease.
 const LEASE: i64 = 10;
+
+/// The version and the contents of the record under each job name.
+type Records = BTreeMap<String, (u64, JobState)>;
 
 /// A write to the record of a job.
 struct Write {
     name: String,
+    /// The version on which the write is conditional, or 0 for a new record.
     replaces: u64,
     state: JobState,
 }
 
 struct Leader {
-    token: u64,
+    fencing_token: u64,
+    /// The crontab, as this leader has last loaded it.
     file: Vec<Line>,
-    /// As it has read it last.
+    /// The control record, as this leader has last read it.
     control: Control,
     next_poll: i64,
     drivers: Vec<Driver>,
-    /// The runs of each are known by its name.
+    /// The removed jobs whose runs new jobs may have to wait for. The job's name stands for its runs.
     removed_jobs: RemovedJobs<String>,
-    /// The jobs whose records it has read.
-    followed: BTreeSet<String>,
-    /// What retired jobs have left, until the control record shows whether others replace them.
-    undone: BTreeMap<String, Vec<FailureReport>>,
-    /// When its drain is over.
+    /// The jobs whose records this leader has read.
+    loaded_jobs: BTreeSet<String>,
+    /// The reports for the unfinished runs of retired jobs. They are held back until the control record shows that no
+    /// other job continues those runs.
+    pending_reports: BTreeMap<String, Vec<FailureReport>>,
+    /// When the leader's drain is over, if it is handing off.
     leaves_at: Option<i64>,
 }
 
+/// One leader's state for one job. It stands in for the crate's `JobDriver`.
 struct Driver {
-    /// It stays the same when the job gets another name.
+    /// Identifies the driver across renames of its job.
     id: u64,
     name: String,
-    token: u64,
-    /// The latest version.
+    fencing_token: u64,
+    /// The latest version of the job's line.
     line: Line,
     is_removed: bool,
     job: JobTerm,
     failure_tracker: FailureTracker,
+    /// The version of the job's record in the latest response.
     version: u64,
-    former: Vec<(String, RenameSource)>,
+    /// The former names whose records the driver has yet to move.
+    former_names: Vec<(String, RenameSource)>,
+    /// The removed jobs whose runs this job waits for, each with the deadline of the wait.
     awaited: Vec<(String, Timestamp)>,
+    /// Until when the driver waits for a response that will not come.
     blocked_until: i64,
     has_retired: bool,
 }
@@ -74,94 +88,111 @@ struct World {
     rng: Rng,
     now: i64,
     file: Vec<Line>,
-    /// The file before the last edit, in a seed whose edits are sometimes undone.
-    earlier: Option<Vec<Line>>,
-    /// For names, ids and versions.
-    counter: u64,
+    /// The file before the last change. `None` in a seed whose edits are never undone.
+    previous_file: Option<Vec<Line>>,
+    /// The latest number that was used for a name, an id, a version or a fencing token.
+    last_id: u64,
     control: Control,
-    records: BTreeMap<String, (u64, JobState)>,
-    /// Writes whose sender has given up, and when they arrive.
-    late: Vec<(i64, Write)>,
-    /// When the table is down, or was down last.
+    records: Records,
+    /// Writes whose sender has given up, each with the time of its arrival.
+    late_writes: Vec<(i64, Write)>,
+    /// The current or the latest outage of the table.
     outage: std::ops::Range<i64>,
     /// By how many seconds the wall clock of the leader is ahead.
     wall_error: i64,
-    time: TableTime,
+    table_time: TableTime,
     leader: Option<Leader>,
-    election: i64,
-    /// Jobs of earlier terms that still have something to record.
-    epilogues: Vec<Driver>,
+    next_election: i64,
+    /// Drivers of earlier terms that still have results to record.
+    post_term_drivers: Vec<Driver>,
     work: Vec<Work>,
-    account: Account,
+    oracle: Oracle,
 }
 
-/// Runs one seed.
-pub(super) fn run(seed: u64) -> Result<Tally, String> {
-    let mut world = World {
-        rng: Rng::with_seed(seed),
-        now: 0,
-        file: Vec::new(),
-        earlier: None,
-        counter: 0,
-        control: Control::default(),
-        records: BTreeMap::new(),
-        late: Vec::new(),
-        outage: 0..0,
-        wall_error: 0,
-        time: TableTime { origin: 0 },
-        leader: None,
-        election: 0,
-        epilogues: Vec::new(),
-        work: Vec::new(),
-        account: Account::default(),
-    };
-    world.account.edits_only_paths = seed % 4 == 3;
-    // With more lines, several schedules have lines that no guess can tell apart.
-    let lines = if world.account.edits_only_paths { 8 } else { 4 };
-    (0..lines).for_each(|_| world.add_line());
-    world.earlier = (seed % 3 == 2).then(|| world.file.clone());
-    while world.now < END && world.account.broken.is_none() {
+/// Runs one seed. Returns its counts, or its first violation.
+pub(super) fn run(seed: u64) -> Result<CrontabCounts, String> {
+    let mut world = World::new(seed);
+
+    while world.now < END && world.oracle.violation.is_none() {
         world.now += 1;
-        if world.now < QUIET {
-            world.disturb();
-        } else if world.now == QUIET {
+        if world.now < QUIET_FROM {
+            world.inject_changes_and_faults();
+        } else if world.now == QUIET_FROM {
             world.resume_all();
         }
         world.pass_second();
     }
-    world.account.close(&world.records, &world.file)
+
+    world.oracle.finish(&world.records, &world.file)
 }
 
 impl World {
-    fn fresh(&mut self) -> u64 {
-        self.counter += 1;
-        self.counter
+    fn new(seed: u64) -> Self {
+        let mut world = Self {
+            rng: Rng::with_seed(seed),
+            now: 0,
+            file: Vec::new(),
+            previous_file: None,
+            last_id: 0,
+            control: Control::default(),
+            records: BTreeMap::new(),
+            late_writes: Vec::new(),
+            outage: 0..0,
+            wall_error: 0,
+            table_time: TableTime { origin: 0 },
+            leader: None,
+            next_election: 0,
+            post_term_drivers: Vec::new(),
+            work: Vec::new(),
+            oracle: Oracle::default(),
+        };
+
+        // With eight lines, several lines have the same times, so that no guess can tell them apart.
+        world.oracle.edits_only_paths = seed % 4 == 3;
+        let lines = if world.oracle.edits_only_paths { 8 } else { 4 };
+        for _ in 0..lines {
+            world.add_line();
+        }
+
+        let has_rollbacks = seed % 3 == 2;
+        if has_rollbacks {
+            world.previous_file = Some(world.file.clone());
+        }
+        world
     }
 
-    /// Once in so many times.
-    fn happens(&mut self, times: u32) -> bool {
-        self.now < QUIET && self.rng.u32(..times) == 0
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn is_down(&self) -> bool {
+    /// Draws whether a fault happens, with a chance of one in `times`. No fault happens in the quiet hour.
+    fn one_in(&mut self, times: u32) -> bool {
+        self.now < QUIET_FROM && self.rng.u32(..times) == 0
+    }
+
+    fn is_table_down(&self) -> bool {
         self.outage.contains(&self.now)
     }
 
-    fn clocks(&self) -> ClockReading {
+    fn clock_reading(&self) -> ClockReading {
         ClockReading { wall: (self.now + self.wall_error) * 1_000, monotonic: self.now * 1_000 }
     }
 
-    /// The time for the jobs of the leader.
+    /// The time by which the leader schedules its jobs: its wall clock, corrected by the table's time.
     fn clock(&self) -> Timestamp {
-        let clocks = self.clocks();
-        time((clocks.wall - self.time.ahead(clocks)) / 1_000)
+        let reading = self.clock_reading();
+        time((reading.wall - self.table_time.ahead(reading)) / 1_000)
     }
 
-    fn name(&mut self) -> String {
-        format!("{}-{:08x}", ["cd", "cd", "php"][self.rng.usize(..3)], self.fresh())
+    /// A name as it is derived from a command: the command's first word, and a hash.
+    fn new_name(&mut self) -> String {
+        let first_word = ["cd", "cd", "php"][self.rng.usize(..3)];
+        let hash = self.next_id();
+        format!("{first_word}-{hash:08x}")
     }
 
-    fn timetable(&mut self) -> Timetable {
+    fn new_timetable(&mut self) -> Timetable {
         let period = Duration::from_secs(PERIODS[self.rng.usize(..PERIODS.len())]);
         Timetable::every(period, Duration::ZERO).expect("a valid interval")
     }
@@ -174,30 +205,38 @@ impl World {
             overlap: if self.rng.bool() { Overlap::Skip } else { Overlap::Queue },
             retries: Retries { at_most: self.rng.u32(..3), pause: Duration::from_secs(self.rng.u64(1..200)) },
         };
-        let line = Line { id: self.fresh(), name: self.name(), timetable: self.timetable(), policy };
+
+        let line = Line { id: self.next_id(), name: self.new_name(), timetable: self.new_timetable(), policy };
         self.file.push(line);
     }
 
-    /// One to three changes of the file, or a new path in all lines.
+    /// Makes one to three changes to the file, or changes a path in all lines.
     fn edit(&mut self) {
-        if let Some(earlier) = &mut self.earlier {
-            earlier.clone_from(&self.file);
+        if let Some(previous_file) = &mut self.previous_file {
+            previous_file.clone_from(&self.file);
         }
-        self.account.tally.edits += 1;
-        if self.account.edits_only_paths || self.rng.u8(..6) == 0 {
-            return self.edit_all_paths();
+        self.oracle.counts.edits += 1;
+
+        if self.oracle.edits_only_paths || self.rng.u8(..6) == 0 {
+            self.edit_all_paths();
+            return;
         }
-        for _ in 0..self.rng.u8(1..4) {
-            let line = self.rng.usize(..self.file.len());
+
+        // A new name models the edit of a command.
+        let changes = self.rng.u8(1..4);
+        for _ in 0..changes {
+            let index = self.rng.usize(..self.file.len());
             match self.rng.u8(..6) {
-                0 if self.file.len() > 2 => drop(self.file.remove(line)),
-                1 if self.file.len() < 7 => self.add_line(),
-                2 => self.file[line].timetable = self.timetable(),
-                3 => {
-                    self.file[line].timetable = self.timetable();
-                    self.file[line].name = self.name();
+                0 if self.file.len() > 2 => {
+                    self.file.remove(index);
                 }
-                _ => self.file[line].name = self.name(),
+                1 if self.file.len() < 7 => self.add_line(),
+                2 => self.file[index].timetable = self.new_timetable(),
+                3 => {
+                    self.file[index].timetable = self.new_timetable();
+                    self.file[index].name = self.new_name();
+                }
+                _ => self.file[index].name = self.new_name(),
             }
         }
     }
@@ -205,61 +244,76 @@ impl World {
     /// Each line keeps its times and its first word, and gets another hash.
     fn edit_all_paths(&mut self) {
         for index in 0..self.file.len() {
-            let hash = format!("{:08x}", self.fresh());
+            let hash = format!("{:08x}", self.next_id());
             let name = &mut self.file[index].name;
             name.replace_range(name.len() - hash.len().., &hash);
         }
     }
 
-    /// The last change of the file is undone, which may itself have been a rollback.
+    /// Undoes the last change of the file, which may itself have been a rollback.
     fn roll_back(&mut self) {
-        let Some(earlier) = &mut self.earlier else { return };
-        std::mem::swap(&mut self.file, earlier);
-        let is_back = |line: &&Line| earlier.iter().all(|other| other.name != line.name);
-        for line in self.file.iter().filter(is_back) {
-            self.account.restored.insert(line.name.clone());
-            if self.control.removed.iter().any(|(name, _)| *name == line.name) {
-                let open = self.records.get(&line.name).into_iter().flat_map(|(_, state)| &state.open);
-                open.filter(|run| !run.is_in_progress()).for_each(|run| self.account.cron.abandon(&line.name, run));
+        let Some(previous_file) = &mut self.previous_file else { return };
+        std::mem::swap(&mut self.file, previous_file);
+        self.oracle.counts.rollbacks += 1;
+
+        let is_restored = |line: &&Line| previous_file.iter().all(|other| other.name != line.name);
+        for line in self.file.iter().filter(is_restored) {
+            self.oracle.restored.insert(line.name.clone());
+
+            // S9: once a leader has recorded the removal of a line, the retries that the line had left must not run.
+            let is_removal_recorded = self.control.removed.iter().any(|(name, _)| *name == line.name);
+            if is_removal_recorded && let Some((_, state)) = self.records.get(&line.name) {
+                for run in state.open.iter().filter(|run| !run.is_in_progress()) {
+                    self.oracle.cron.forbid_retry(&line.name, run);
+                }
             }
         }
-        self.account.tally.rollbacks += 1;
     }
 
+    /// The changed file takes effect, by a deploy or by a reload.
     fn roll_out(&mut self) {
         if self.rng.u8(..3) == 0 { self.hand_off() } else { self.reload() }
     }
 
-    fn disturb(&mut self) {
-        if self.happens(200) {
+    fn inject_changes_and_faults(&mut self) {
+        if self.one_in(200) {
             self.edit();
             self.roll_out();
         }
-        if self.earlier.is_some() && self.happens(300) {
+        if self.previous_file.is_some() && self.one_in(300) {
             self.roll_back();
             self.roll_out();
         }
-        if self.happens(1_500) {
+
+        if self.one_in(1_500) {
             self.crash();
         }
-        if self.happens(400) && !self.is_down() {
+        // An outage of the table, which may be shorter or longer than the lease.
+        if self.one_in(400) && !self.is_table_down() {
             self.outage = self.now..self.now + self.rng.i64(1..4 * LEASE);
         }
-        if self.happens(500) {
+        // The wall clock steps by a second, an hour or a day, or is corrected.
+        if self.one_in(500) {
             self.wall_error = [0, 0, 1, -1, 3_600, -3_600, 86_400][self.rng.usize(..7)];
         }
-        if self.happens(400) {
-            let Some(job) = self.rng.choice(&self.control.jobs).cloned() else { return };
-            match self.rng.u8(..4) {
-                0 => {
-                    self.control.pause(&job, "", "", time(self.now));
-                    self.account.paused_by_operator.insert(job);
-                }
-                1 => self.resume_all(),
-                _ => {
-                    let id = self.control.request(&job, RequestKind::Trigger, time(self.now));
-                    self.account.triggers.insert(id, job);
-                }
+
+        if self.one_in(400) {
+            self.act_as_operator();
+        }
+    }
+
+    /// An operator pauses or triggers a random job, or resumes all jobs.
+    fn act_as_operator(&mut self) {
+        let Some(job) = self.rng.choice(&self.control.jobs).cloned() else { return };
+        match self.rng.u8(..4) {
+            0 => {
+                self.control.pause(&job, "", "", time(self.now));
+                self.oracle.paused_by_operator.insert(job);
+            }
+            1 => self.resume_all(),
+            _ => {
+                let id = self.control.request(&job, RequestKind::Trigger, time(self.now));
+                self.oracle.triggers.insert(id, job);
             }
         }
     }
@@ -270,36 +324,57 @@ impl World {
         }
     }
 
+    /// Whether there is a leader that is able to start the job `name` now.
+    fn is_led(&self, name: &str) -> bool {
+        let Some(leader) = &self.leader else { return false };
+        let is_blocked = leader.drivers.iter().any(|driver| driver.name == name && driver.blocked_until >= self.now);
+        !self.is_table_down() && leader.leaves_at.is_none() && !is_blocked
+    }
+
     fn pass_second(&mut self) {
-        self.account.look(self.now, &self.file, &self.records, &self.control);
-        let is_led = |name: &str| {
-            let leader = self.leader.as_ref().filter(|leader| leader.leaves_at.is_none());
-            let is_blocked = |driver: &Driver| driver.name == name && driver.blocked_until >= self.now;
-            leader.is_some_and(|leader| !leader.drivers.iter().any(is_blocked))
-        };
-        let is_down = self.is_down();
-        let unled = self.control.jobs.iter().filter(|name| is_down || !is_led(name));
-        self.account.cron.pass(self.now, &self.file, unled);
-        let arrived: Vec<_> = self.late.extract_if(.., |(at, _)| *at <= self.now).collect();
-        arrived.into_iter().for_each(|(_, write)| self.apply(write, false));
-        for mut driver in std::mem::take(&mut self.epilogues) {
-            // It races with the next leader.
-            if self.rng.bool() || self.drive(&mut driver) {
-                self.epilogues.push(driver);
+        self.oracle.on_second(self.now, &self.file, &self.records, &self.control);
+        let unled_jobs: Vec<&String> = self.control.jobs.iter().filter(|name| !self.is_led(name)).collect();
+        self.oracle.cron.on_second(self.now, &self.file, &unled_jobs);
+
+        let arrived: Vec<_> = self.late_writes.extract_if(.., |(at, _)| *at <= self.now).collect();
+        for (_, write) in arrived {
+            self.apply(write, false);
+        }
+
+        // A driver of an earlier term acts only in half of the seconds, so that it races with the next leader.
+        for mut driver in std::mem::take(&mut self.post_term_drivers) {
+            let is_delayed = self.rng.bool();
+            if !is_delayed {
+                self.drive_after_term(&mut driver);
+            }
+
+            if is_delayed || driver.blocked_until > self.now {
+                self.post_term_drivers.push(driver);
             } else {
-                self.account.told(&driver.name, driver.failure_tracker.give_up());
+                let reports = driver.failure_tracker.give_up();
+                self.oracle.on_reports(&driver.name, reports);
             }
         }
+
         self.lead();
     }
 
-    /// `is_answered`: its sender will learn of the result.
-    fn apply(&mut self, Write { name, replaces, state }: Write, is_answered: bool) {
+    /// Applies a write if its condition holds. `has_response` says whether the sender will learn the result.
+    fn apply(&mut self, Write { name, replaces, state }: Write, has_response: bool) {
         let before = self.records.get(&name);
-        if before.map_or(0, |(version, _)| *version) == replaces {
-            self.account.written(&name, before.map(|(_, state)| state), &state, is_answered);
-            let version = self.fresh();
-            self.records.insert(name, (version, state));
+        let stored_version = before.map_or(0, |(version, _)| *version);
+        if stored_version == replaces {
+            self.oracle.on_write(&name, before.map(|(_, state)| state), &state, has_response);
+            self.store(name, state);
         }
+    }
+
+    fn store(&mut self, name: String, state: JobState) {
+        let version = self.next_id();
+        self.records.insert(name, (version, state));
+    }
+
+    fn record(&self, name: &str) -> Option<&JobState> {
+        self.records.get(name).map(|(_, state)| state)
     }
 }

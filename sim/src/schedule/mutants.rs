@@ -5,10 +5,10 @@ use std::fmt::Write;
 use super::one;
 use crate::mutant::{Mutant, run_with};
 
-/// Seeds of thirty days. Each rule shows within a fraction of them.
+/// How many seeds are tried for each mutant. Each mutant is caught within a fraction of this number.
 const SEEDS: u64 = 500;
 
-/// Each broken rule, what it means, and the invariants that may break first.
+/// Each mutant, its description, and the invariants of which one must be the first to fail.
 const EXPECTED: [(Mutant, &str, &[&str]); 35] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
@@ -47,21 +47,32 @@ const EXPECTED: [(Mutant, &str, &[&str]); 35] = [
     (Mutant::UnconfirmedUntold, "a failure whose write has no response is never told", &["S10"]),
 ];
 
-/// A table of the first seed that notices each broken rule, and whether all were noticed as expected.
+/// Returns a table of how many seeds it takes to catch each mutant, and whether an expected invariant caught each.
 pub(crate) fn table() -> (String, bool) {
     let mut text = "| what is broken | seeds until it shows | invariant |\n| --- | ---: | --- |\n".to_owned();
-    let mut holds = true;
-    for (mutant, what, breaks) in EXPECTED {
-        let find = || (0..SEEDS).find_map(|seed| Some((seed, one(seed, false).0.err()?)));
-        let (seeds, broken) = run_with(mutant, find).map_or_else(
-            || ("-".to_owned(), "**not noticed**".to_owned()),
-            |(seed, broken)| ((seed + 1).to_string(), broken),
-        );
-        let invariant = broken.split(':').next().unwrap_or_default();
-        holds &= breaks.contains(&invariant);
-        let _ = writeln!(text, "| {what} | {seeds} | {invariant} |");
+    let mut are_all_caught = true;
+
+    for (mutant, description, expected_invariants) in EXPECTED {
+        let (seeds, violation) = match run_with(mutant, first_violation) {
+            Some((seed, violation)) => ((seed + 1).to_string(), violation),
+            None => ("-".to_owned(), "**not noticed**".to_owned()),
+        };
+
+        let invariant = violation.split(':').next().unwrap_or_default();
+        if !expected_invariants.contains(&invariant) {
+            are_all_caught = false;
+        }
+        let _ = writeln!(text, "| {description} | {seeds} | {invariant} |");
     }
-    (text, holds)
+    (text, are_all_caught)
+}
+
+/// The first seed that violates an invariant, with the violation.
+fn first_violation() -> Option<(u64, String)> {
+    (0..SEEDS).find_map(|seed| {
+        let (result, _log) = one(seed, false);
+        Some((seed, result.err()?))
+    })
 }
 
 #[cfg(test)]

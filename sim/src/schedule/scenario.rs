@@ -14,12 +14,12 @@ pub(super) const DAY: i64 = 24 * 60 * MINUTE;
 /// How long the jobs of one seed are simulated.
 pub(crate) const DAYS: u64 = 30;
 
-/// The name of a job after so many edits. Each version names the one that it replaces.
-pub(super) fn name(job: usize, edits: u32) -> String {
+/// The name of a job after this number of edits. Each edit renames the job.
+pub(super) fn job_name(job: usize, edits: u32) -> String {
     format!("job{job}-{edits:08x}")
 }
 
-/// Lengths of the time zones' kinds: none, an hour, half an hour, and a change at midnight.
+/// Time zones with each kind of daylight saving time: none, a change by an hour, by half an hour, and at midnight.
 const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago"];
 
 /// One simulated job.
@@ -27,19 +27,18 @@ const ZONES: [&str; 5] = ["UTC", "Europe/Berlin", "America/New_York", "Australia
 pub(super) struct SimulatedJob {
     pub(super) timetable: Timetable,
     pub(super) policy: Policy,
-    /// This version does not have it.
+    /// Whether this release lacks the job.
     pub(super) is_removed: bool,
-    /// How often its work was edited.
+    /// How often the job's work was edited.
     pub(super) edits: u32,
-    /// How long most of its runs take.
+    /// The limit on the length of most runs.
     usual_length: i64,
-    /// How long one in twenty may take.
+    /// The limit on the length of one run in twenty.
     longest: i64,
 }
 
 impl SimulatedJob {
-    /// How long a run takes.
-    pub(super) fn length(&self, rng: &mut Rng) -> i64 {
+    pub(super) fn draw_run_length(&self, rng: &mut Rng) -> i64 {
         match rng.u8(..20) {
             0 => rng.i64(1..self.longest),
             _ => rng.i64(1..self.usual_length),
@@ -48,9 +47,10 @@ impl SimulatedJob {
 }
 
 fn policy(rng: &mut Rng) -> Policy {
-    // Often less than a long drain takes.
-    let most = if rng.bool() { 300 } else { 100_000 };
-    let within = Duration::from_secs(rng.u64(10..most));
+    // The catch-up window is often shorter than a long drain, to test that the drain does not count as lateness (S6).
+    let max_within = if rng.bool() { 300 } else { 100_000 };
+    let within = Duration::from_secs(rng.u64(10..max_within));
+
     Policy {
         delivery: if rng.bool() { Delivery::AtMostOnce } else { Delivery::AtLeastOnce },
         catch_up: match rng.u8(..4) {
@@ -72,10 +72,10 @@ fn policy(rng: &mut Rng) -> Policy {
 /// All jobs, as one version of the program has them.
 pub(super) type Release = Vec<SimulatedJob>;
 
-/// The job that runs once, or only on a trigger.
-pub(super) const ONE_TIME: usize = 5;
+/// The index of the job that runs once, or only on a trigger.
+pub(super) const ONE_TIME_JOB: usize = 5;
 
-/// The timetable of one of the six jobs: each few minutes, each hour, at a fixed time of the day, in working hours, at an
+/// The timetable of one of the six jobs: every few minutes, hourly, at a fixed time of the day, in working hours, at an
 /// interval, and never.
 fn timetable(job: usize, rng: &mut Rng) -> Timetable {
     let cron = match job {
@@ -83,13 +83,16 @@ fn timetable(job: usize, rng: &mut Rng) -> Timetable {
         1 => "0 * * * *".to_owned(),
         2 => format!("{} {} * * *", rng.u8(..60), rng.u8(..4)),
         3 => "0 9-17 * * MON-FRI".to_owned(),
-        ONE_TIME => return Timetable::on_trigger(),
+        ONE_TIME_JOB => return Timetable::on_trigger(),
         _ => {
-            let (period, offset) = (Duration::from_secs(rng.u64(300..5_000)), Duration::from_secs(rng.u64(..300)));
+            let period = Duration::from_secs(rng.u64(300..5_000));
+            let offset = Duration::from_secs(rng.u64(..300));
             return Timetable::every(period, offset).expect("a valid interval");
         }
     };
-    Timetable::cron(&cron, ZONES[rng.usize(..ZONES.len())]).expect("a valid expression")
+
+    let zone = ZONES[rng.usize(..ZONES.len())];
+    Timetable::cron(&cron, zone).expect("a valid expression")
 }
 
 pub(super) fn first_release(rng: &mut Rng) -> Release {
@@ -101,49 +104,67 @@ pub(super) fn first_release(rng: &mut Rng) -> Release {
         usual_length: rng.i64(SECOND..5 * MINUTE),
         longest: 120 * MINUTE,
     };
-    (0..=ONE_TIME).map(job).collect()
+    (0..=ONE_TIME_JOB).map(job).collect()
 }
 
-/// At-most-once jobs with the defaults of the crate. Their runs end before the next ones are due.
+/// At-most-once jobs with the defaults of the crate. Each run ends before the next occurrence is due.
 #[cfg(test)]
 pub(super) fn plain_release(rng: &mut Rng) -> Release {
+    let policy = Policy {
+        delivery: Delivery::AtMostOnce,
+        catch_up: CatchUp::default(),
+        overlap: Overlap::default(),
+        retries: Retries { at_most: 0, pause: Duration::ZERO },
+    };
+
     let mut jobs = first_release(rng);
-    let (delivery, catch_up, overlap) = (Delivery::AtMostOnce, CatchUp::default(), Overlap::default());
-    let retries = Retries { at_most: 0, pause: Duration::ZERO };
     for job in &mut jobs {
-        job.policy = Policy { delivery, catch_up, overlap, retries };
-        (job.usual_length, job.longest) = (MINUTE, MINUTE);
+        job.policy = policy;
+        job.usual_length = MINUTE;
+        job.longest = MINUTE;
     }
     jobs
 }
 
-/// Any time of some years, so that clocks change in each direction.
-pub(super) fn start(rng: &mut Rng) -> i64 {
+/// A random time from 2020 to 2029, so that some seeds cross the start or the end of daylight saving time.
+pub(super) fn start_time(rng: &mut Rng) -> i64 {
     rng.i64(1_577_836_800..1_893_456_000) * SECOND
 }
 
-/// How much a clock is ahead after it was set. One in ten may be wrong by hours.
-pub(super) fn clock_error(rng: &mut Rng, may_be_wrong: bool) -> i64 {
-    let most = if rng.u8(..10) == 0 && may_be_wrong { 120 * MINUTE } else { 5 * SECOND };
-    rng.i64(-most..most)
+/// How far a clock is ahead after a step. With `allows_large`, one step in ten leaves it wrong by up to two hours.
+pub(super) fn clock_error(rng: &mut Rng, allows_large: bool) -> i64 {
+    let is_large = rng.u8(..10) == 0;
+    let max_error = if is_large && allows_large { 120 * MINUTE } else { 5 * SECOND };
+    rng.i64(-max_error..max_error)
 }
 
-/// One job has another timetable, other policies, or both. All expressions are spelt differently. Jobs come and go,
-/// and are edited.
-pub(super) fn next_release(last: &[SimulatedJob], now: Timestamp, rng: &mut Rng) -> Release {
-    let mut release = last.to_vec();
+/// Derives a release from the previous release. Jobs are removed, restored and edited, and one job may change its times
+/// or its policy.
+pub(super) fn next_release(previous: &[SimulatedJob], now: Timestamp, rng: &mut Rng) -> Release {
+    let mut release = previous.to_vec();
     for job in &mut release {
-        // With or without the field for seconds.
+        // Adding or dropping the field for seconds changes the text of a cron expression, but not its times.
         let text = job.timetable.as_str();
-        let (old, new) = if text.starts_with("cron 00 ") { ("cron 00 ", "cron ") } else { ("cron ", "cron 00 ") };
-        job.timetable = text.replace(old, new).parse().expect("a valid timetable");
-        job.is_removed = rng.u8(..if job.is_removed { 3 } else { 10 }) == 0;
-        job.edits += u32::from(rng.u8(..6) == 0);
+        let respelt = if text.starts_with("cron 00 ") {
+            text.replace("cron 00 ", "cron ")
+        } else {
+            text.replace("cron ", "cron 00 ")
+        };
+        job.timetable = respelt.parse().expect("a valid timetable");
+
+        let removed_one_in = if job.is_removed { 3 } else { 10 };
+        job.is_removed = rng.u8(..removed_one_in) == 0;
+        if rng.u8(..6) == 0 {
+            job.edits += 1;
+        }
     }
+
     if rng.bool() {
         let at = now + SignedDuration::from_millis(rng.i64(-DAY / 4..DAY));
-        release[ONE_TIME].timetable = Timetable::once(at).expect("a valid time");
+        release[ONE_TIME_JOB].timetable = Timetable::once(at).expect("a valid time");
     }
+
+    // The first job changes most often, because it has the most runs that a change could affect.
     let index = if rng.u8(..3) == 0 { 0 } else { rng.usize(..release.len()) };
     let job = &mut release[index];
     if rng.bool() {
@@ -158,11 +179,13 @@ pub(super) fn next_release(last: &[SimulatedJob], now: Timestamp, rng: &mut Rng)
 /// How a term ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TermEnd {
+    /// The leader drains its runs and then releases the lease, as in a deploy.
     HandOff,
-    /// The store no longer answers its heartbeats.
+    /// The leader loses its lease because its heartbeats get no response, and notices that at once.
     Deposed,
+    /// The process dies with all its runs. Its requests in flight may still arrive.
     Crash,
-    /// The process stands still, and goes on when another one leads.
+    /// The process stands still, as in a paused VM, and continues when another process may already lead.
     Freeze,
 }
 

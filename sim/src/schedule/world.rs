@@ -1,4 +1,7 @@
-//! The simulated fleet: who leads, what is in flight, and when something happens.
+//! The simulated fleet: its leaders, its table, and the queue of events. The submodules handle the events.
+//!
+//! Times are true times in milliseconds since the start of the seed, unless a name or a comment says otherwise. A term
+//! is identified by its fencing token, and a job by its index in a [`Release`].
 
 mod changes;
 mod leading;
@@ -10,105 +13,112 @@ use fastrand::Rng;
 use jiff::Timestamp;
 
 use super::audit::Decision;
-use super::checks::{AliveRun, Counts, Truth};
+use super::checks::{AliveRun, Counts, GroundTruth};
 use super::oracle::Oracle;
-use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, name, start};
+use super::scenario::{DAY, DAYS, MINUTE, Release, SECOND, SimulatedJob, first_release, job_name, start_time};
 use super::store::{Request, StoredJob};
 use crate::plan::{Control, JobTerm, Planner, Policy, RunEnd};
 use crate::simulator::Queue;
 
-/// How long a leader may not notice what operators ask for, and that its clock was set.
-const CONTROL_POLL: i64 = 10 * SECOND;
+/// A leader notices an operator's request, or a step of its clock, within this time.
+const CONTROL_POLL_INTERVAL: i64 = 10 * SECOND;
+/// No fault begins after this time, so that everything that is due must run by the end of the seed.
+const QUIET_FROM: i64 = (DAYS as i64 - 2) * DAY;
 
 #[derive(Debug)]
 enum Event {
     Elect,
     EndTerm {
-        token: u64,
+        fencing_token: u64,
     },
-    /// A frozen process goes on.
+    /// A frozen process continues.
     Thaw {
-        token: u64,
+        fencing_token: u64,
     },
-    /// A process notices that it no longer leads.
-    Notice {
-        token: u64,
+    /// A process notices that its term is over.
+    NoticeEnd {
+        fencing_token: u64,
     },
-    /// What is left of a term is dropped.
-    Drop {
-        token: u64,
+    /// A process drops its term, with the runs that have not ended.
+    DropTerm {
+        fencing_token: u64,
     },
     Wake {
-        token: u64,
+        fencing_token: u64,
         job: usize,
     },
+    /// A request reaches the table.
     Arrive {
-        token: u64,
+        fencing_token: u64,
         job: usize,
-        flight: u64,
+        request_id: u64,
         request: Box<Request>,
-        is_answered: bool,
+        has_response: bool,
     },
-    /// `None`: there was no answer in time.
-    Answer {
-        token: u64,
+    /// A response reaches the leader. `record` is `None` if the request has timed out instead.
+    Response {
+        fencing_token: u64,
         job: usize,
-        flight: u64,
+        request_id: u64,
         record: Option<Box<StoredJob>>,
     },
     RunEnds {
-        token: u64,
+        fencing_token: u64,
         run: AliveRun,
         end: RunEnd,
     },
-    /// The leader has had time to record that this run has failed by itself.
+    /// The leader has had time to record that this run has failed by itself (S7).
     AuditFailure {
         run: AliveRun,
     },
-    /// The leader has had time to follow a cancellation.
+    /// The leader has had time to stop the runs that an operator has cancelled (S8).
     AuditCancel {
         job: usize,
     },
+    /// An operator cancels the runs of a job.
     Cancel,
     ClockStep,
+    /// An operator pauses, resumes, triggers or backfills a job, or deletes its record.
     Operator,
-    Pause,
-    Resume,
+    PauseFirstJob,
+    ResumeAll,
     /// A rollout begins.
     Release,
-    /// The leader gets the next version within its term.
+    /// The leader gets the next release within its term.
     Reload,
+    /// The liveness of all jobs is checked.
     Audit,
-    SeeControl {
-        token: u64,
+    /// A leader reads the control record.
+    PollControl {
+        fencing_token: u64,
     },
 }
 
-/// What one leader knows of one job.
-struct Leading {
+/// One leader's state for one job. It stands in for the crate's `JobDriver`.
+struct Driver {
     job: JobTerm,
-    /// That of the last version that had the job.
+    /// The policy of the latest release that had the job.
     policy: Policy,
+    /// The version of the job's record in the latest response.
     version: u64,
-    /// The request in flight.
-    flight: Option<u64>,
-    wake_at: i64,
+    request_in_flight: Option<u64>,
+    wake_at: Option<i64>,
     is_done: bool,
-    /// Its leader does not have the job, and nothing of it is left.
+    /// Whether the job was removed, and has nothing left to run or to record.
     has_retired: bool,
-    /// No fault has disturbed it since.
+    /// Since when no fault has disturbed this driver.
     calm_since: i64,
 }
 
-impl Leading {
-    fn new(job: &SimulatedJob, token: u64, clock: Timestamp, now: i64) -> Self {
-        let planner = Planner { timetable: job.timetable.clone(), policy: job.policy, token };
+impl Driver {
+    fn new(job: &SimulatedJob, fencing_token: u64, clock: Timestamp, now: i64) -> Self {
+        let planner = Planner { timetable: job.timetable.clone(), policy: job.policy, token: fencing_token };
         Self {
             job: JobTerm::new(planner).added_at(clock),
             policy: job.policy,
             version: 0,
-            flight: None,
-            wake_at: i64::MAX,
+            request_in_flight: None,
+            wake_at: None,
             is_done: false,
             has_retired: job.is_removed,
             calm_since: now,
@@ -116,47 +126,64 @@ impl Leading {
     }
 }
 
+/// The true state of a term. Its process may not have noticed the end yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Leading,
+    /// A handoff with a long drain timeout. Jobs still start beside the draining runs.
+    LongDrain,
+    /// A handoff in which no further run may start. The next election waits until the term is dropped.
+    HandingOff,
+    /// The lease is lost, and the process stands still.
+    Frozen,
+    /// The lease is lost, and the process runs.
+    Deposed,
+}
+
+impl Phase {
+    fn holds_lease(self) -> bool {
+        matches!(self, Self::Leading | Self::LongDrain | Self::HandingOff)
+    }
+}
+
 struct Term {
     replica: usize,
-    /// What its process runs.
+    /// The index of the release that the term's process runs.
     release: usize,
-    jobs: Vec<Leading>,
+    drivers: Vec<Driver>,
+    /// The control record, as the leader has last read it.
     control: Control,
-    /// The names of the jobs in `control`.
-    names: Vec<String>,
-    /// Whether it is the leader in truth. It may not have noticed its end yet.
-    is_valid: bool,
-    is_frozen: bool,
-    /// The next election waits for the end of its work.
-    hands_off: bool,
-    /// Jobs go on during its long drain.
-    is_in_overtime: bool,
+    /// The name of each job in `control`.
+    job_names: Vec<String>,
+    phase: Phase,
 }
 
 pub(super) struct World {
     rng: Rng,
+    /// The start of the seed, in milliseconds since 1970.
     start: i64,
     now: i64,
     queue: Queue<Event>,
-    /// How much the clock of each replica is ahead.
-    ahead: [i64; 3],
-    /// Since when all clocks are right, to some seconds. `i64::MAX` if they are not.
+    /// How far the clock of each replica is ahead of the true time.
+    clock_errors: [i64; 3],
+    /// Since when all clocks have been right to within a few seconds. `i64::MAX` while a clock is wrong.
     steady_since: i64,
     /// Whether clocks may be wrong by hours.
-    may_be_wrong: bool,
-    /// Whether terms end while runs start more often than by chance.
-    is_adverse: bool,
-    /// All versions of the jobs. During a rollout the last two lead in turn.
+    allows_large_clock_errors: bool,
+    /// Whether terms often end just as a run starts, and operators pause a job while no process leads.
+    is_adversarial: bool,
+    /// All releases so far. During a rollout, a new leader runs either of the last two.
     releases: Vec<Release>,
     released_at: i64,
     records: Vec<StoredJob>,
     control: Control,
-    /// The names of the jobs in `control`. `records` has the record under each.
-    names: Vec<String>,
+    /// The name of each job in `control`, under which its record is stored.
+    job_names: Vec<String>,
     terms: BTreeMap<u64, Term>,
-    last_token: u64,
-    flights: u64,
-    truth: Truth,
+    last_fencing_token: u64,
+    /// The latest number that was used as the id of a request or as the version of a record.
+    last_id: u64,
+    truth: GroundTruth,
     oracle: Oracle,
     log: Option<Vec<String>>,
 }
@@ -166,79 +193,101 @@ impl World {
         let mut rng = Rng::with_seed(seed);
         let jobs = first_release(&mut rng);
         let mut world = Self::with_jobs(jobs, rng, true, logging);
-        world.is_adverse = true;
-        for (event, most) in [(Event::Operator, DAY), (Event::Release, 10 * DAY), (Event::Audit, DAY)] {
-            world.after(0..most, event);
-        }
+        world.is_adversarial = true;
+
+        world.after(0..DAY, Event::Operator);
+        world.after(0..10 * DAY, Event::Release);
+        world.after(0..DAY, Event::Audit);
         world.after(DAY..3 * DAY, Event::Reload);
         world.after(0..DAY, Event::Cancel);
         world
     }
 
-    fn with_jobs(jobs: Release, mut rng: Rng, may_be_wrong: bool, logging: bool) -> Self {
-        let start = start(&mut rng);
-        let truth = Truth::new(jobs.len());
+    /// A world with faults, but without operators and releases.
+    fn with_jobs(jobs: Release, mut rng: Rng, allows_large_clock_errors: bool, logging: bool) -> Self {
+        let start = start_time(&mut rng);
+        let truth = GroundTruth::new(jobs.len());
         let mut world = Self {
             rng,
             start,
             now: 0,
             queue: Queue::default(),
-            ahead: [0; 3],
+            clock_errors: [0; 3],
             steady_since: i64::MIN,
-            may_be_wrong,
-            is_adverse: false,
+            allows_large_clock_errors,
+            is_adversarial: false,
             records: vec![StoredJob::default(); jobs.len()],
-            names: (0..jobs.len()).map(|job| name(job, 0)).collect(),
+            job_names: (0..jobs.len()).map(|job| job_name(job, 0)).collect(),
             releases: vec![jobs],
             released_at: 0,
             control: Control::default(),
             terms: BTreeMap::new(),
-            last_token: 0,
-            flights: 0,
+            last_fencing_token: 0,
+            last_id: 0,
             truth,
             oracle: Oracle::default(),
-            log: logging.then(Vec::new),
+            log: if logging { Some(Vec::new()) } else { None },
         };
+
         world.after(0..1, Event::Elect);
         world.after(0..DAY, Event::ClockStep);
         world
     }
 
+    /// Returns the counts of the seed or its first violation, and the log.
     pub(super) fn run(mut self) -> (Result<Counts, String>, Vec<String>) {
-        self.pass();
+        self.run_events();
+
         let end = self.time(self.now);
-        let result = self.truth.finish(&self.records, end);
-        let result = result.and_then(|counts| self.oracle.check(&self.releases, end.as_millisecond()).map(|()| counts));
+        let result = self.truth.finish(&self.records, end).and_then(|counts| {
+            self.oracle.check(&self.releases, end.as_millisecond())?;
+            Ok(counts)
+        });
         (result, self.log.unwrap_or_default())
     }
 
-    fn pass(&mut self) {
+    /// Handles events until the end of the seed, or until a check fails.
+    fn run_events(&mut self) {
         let end = DAYS as i64 * DAY;
-        while self.truth.broken.is_none() && self.queue.next_at().is_some_and(|at| at < end as u64) {
-            self.now = self.queue.next_at().unwrap_or_default() as i64;
-            if let Some(event) = self.queue.pop() {
-                self.handle(event);
-            }
+        while self.truth.violation.is_none()
+            && let Some(at) = self.queue.next_at()
+            && at < end as u64
+        {
+            self.now = at as i64;
+            let event = self.queue.pop().expect("the queue has a next event");
+            self.handle(event);
         }
         self.now = end;
     }
 
-    /// No new faults happen any more, so that everything due must run.
     fn is_quiet(&self) -> bool {
-        self.now > self.quiet_from()
+        self.now > QUIET_FROM
     }
 
-    fn quiet_from(&self) -> i64 {
-        (DAYS as i64 - 2) * DAY
-    }
-
-    fn after(&mut self, range: std::ops::Range<i64>, event: Event) {
-        let at = self.now + self.rng.i64(range);
+    /// Queues an event after a random delay.
+    fn after(&mut self, delay: std::ops::Range<i64>, event: Event) {
+        let at = self.now + self.rng.i64(delay);
         self.queue.push(at as u64, event);
     }
 
     fn time(&self, at: i64) -> Timestamp {
         Timestamp::from_millisecond(self.start + at).unwrap_or_default()
+    }
+
+    /// The true time in milliseconds since 1970.
+    fn unix_now(&self) -> i64 {
+        self.start + self.now
+    }
+
+    /// The time that the clock of a term's process shows.
+    fn local_time(&self, fencing_token: u64) -> Timestamp {
+        let clock_error = self.terms.get(&fencing_token).map_or(0, |term| self.clock_errors[term.replica]);
+        self.time(self.now + clock_error)
+    }
+
+    /// `None` if the term was dropped.
+    fn phase(&self, fencing_token: u64) -> Option<Phase> {
+        self.terms.get(&fencing_token).map(|term| term.phase)
     }
 
     fn trace(&mut self, text: impl FnOnce() -> String) {
@@ -251,99 +300,90 @@ impl World {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Elect => self.elect(),
-            Event::EndTerm { token } => self.end_term(token),
-            Event::Thaw { token } => {
-                if let Some(term) = self.terms.get_mut(&token) {
-                    term.is_frozen = false;
-                    // It may do a lot before it notices what it has missed: it can freeze again after each check.
-                    self.after(0..3 * SECOND, Event::Notice { token });
+            Event::EndTerm { fencing_token } => self.end_term(fencing_token),
+            Event::Thaw { fencing_token } => {
+                if let Some(term) = self.terms.get_mut(&fencing_token) {
+                    term.phase = Phase::Deposed;
+                    // A process can freeze just after it has checked its lease, so it may act before it notices the
+                    // loss.
+                    self.after(0..3 * SECOND, Event::NoticeEnd { fencing_token });
                 }
             }
-            Event::Notice { token } => {
-                if self.terms.get(&token).is_some_and(|term| term.is_in_overtime) {
-                    self.oracle.drain_ends(self.start + self.now);
+            Event::NoticeEnd { fencing_token } => {
+                if self.phase(fencing_token) == Some(Phase::LongDrain) {
+                    self.oracle.on_drain_end(self.unix_now());
                 }
-                self.notice_end(token);
-                self.after(0..SECOND, Event::Drop { token });
+                self.notice_end(fencing_token);
+                self.after(0..SECOND, Event::DropTerm { fencing_token });
             }
-            Event::Drop { token } => self.drop_term(token),
-            Event::Arrive { token, job, flight, request, is_answered } => {
-                self.arrive(token, job, flight, *request, is_answered);
+            Event::DropTerm { fencing_token } => self.drop_term(fencing_token),
+            Event::Arrive { fencing_token, job, request_id, request, has_response } => {
+                self.on_arrival(fencing_token, job, request_id, *request, has_response);
             }
+
             Event::ClockStep => self.step_clock(),
-            Event::Operator => self.operate(),
-            Event::Pause => self.control.pause(&self.names[0], "", "", self.time(self.now)),
-            Event::Resume => self.resume_all(),
-            Event::Release => self.release(),
+            Event::Operator => self.act_as_operator(),
+            Event::PauseFirstJob => self.control.pause(&self.job_names[0], "", "", self.time(self.now)),
+            Event::ResumeAll => self.resume_all(),
+            Event::Release => self.begin_rollout(),
             Event::Reload => self.reload(),
-            Event::Audit => self.audit(),
+            Event::Cancel => self.cancel_runs(),
+
+            Event::Audit => self.audit_liveness(),
             Event::AuditFailure { run } => self.audit_failure(run),
             Event::AuditCancel { job } => self.audit_cancel(job),
-            Event::Cancel => self.cancel(),
-            Event::Wake { token, .. }
-            | Event::Answer { token, .. }
-            | Event::RunEnds { token, .. }
-            | Event::SeeControl { token } => match self.terms.get(&token) {
+
+            Event::Wake { fencing_token, .. }
+            | Event::Response { fencing_token, .. }
+            | Event::RunEnds { fencing_token, .. }
+            | Event::PollControl { fencing_token } => match self.phase(fencing_token) {
                 None => {}
-                Some(term) if term.is_frozen => self.after(SECOND..2 * SECOND, event),
-                Some(_) => self.receive(token, event),
+                Some(Phase::Frozen) => self.after(SECOND..2 * SECOND, event),
+                Some(_) => self.deliver(fencing_token, event),
             },
         }
     }
 
-    /// A running process gets an event.
-    fn receive(&mut self, token: u64, event: Event) {
-        let now = self.now;
-        let local = self.local_time(token);
-        let Some(term) = self.terms.get_mut(&token) else { return };
+    /// Delivers an event to the process of a term, which is not frozen.
+    fn deliver(&mut self, fencing_token: u64, event: Event) {
+        let clock = self.local_time(fencing_token);
+        let Some(term) = self.terms.get_mut(&fencing_token) else { return };
+
         match event {
             Event::Wake { job, .. } => {
-                let leading = &mut term.jobs[job];
-                if leading.wake_at == now {
-                    leading.wake_at = i64::MAX;
-                    self.drive(token, job);
+                let driver = &mut term.drivers[job];
+                if driver.wake_at == Some(self.now) {
+                    driver.wake_at = None;
+                    self.drive(fencing_token, job);
                 }
             }
-            Event::Answer { job, flight, record, .. } => {
-                let leading = &mut term.jobs[job];
-                if leading.flight == Some(flight) {
-                    leading.flight = None;
-                    match record {
-                        Some(record) => {
-                            leading.version = record.version;
-                            leading.job.on_record(record.state, local);
-                        }
-                        None => leading.job.forget_record(),
+            Event::Response { job, request_id, record, .. } => {
+                let driver = &mut term.drivers[job];
+                if driver.request_in_flight != Some(request_id) {
+                    return;
+                }
+
+                driver.request_in_flight = None;
+                match record {
+                    Some(record) => {
+                        driver.version = record.version;
+                        driver.job.on_record(record.state, clock);
                     }
-                    self.drive(token, job);
+                    None => driver.job.forget_record(),
                 }
+                self.drive(fencing_token, job);
             }
-            Event::RunEnds { run, end, .. } if self.truth.end(run, end == RunEnd::Succeeded) => {
-                let (has_succeeded, has_failed) = (end == RunEnd::Succeeded, matches!(end, RunEnd::Failed(_)));
-                if let Some(pause) =
-                    term.jobs[run.job].policy.retries.pause_after(run.attempt).filter(|_| !has_succeeded)
-                {
-                    self.oracle.job(run.job).waits(run.occurrence, self.start + now + pause.as_secs() as i64 * SECOND);
+            Event::RunEnds { run, end, .. } => self.end_run(fencing_token, run, end),
+            Event::PollControl { .. } => {
+                term.control = self.control.clone();
+                term.job_names = self.job_names.clone();
+                for driver in &mut term.drivers {
+                    driver.calm_since = driver.calm_since.max(self.now);
                 }
-                term.jobs[run.job].job.on_run_end(run.occurrence, end);
-                if has_failed {
-                    self.after(MINUTE..MINUTE + 1, Event::AuditFailure { run });
-                }
-                self.trace(|| format!("{run:?} ends: {has_succeeded}"));
-                self.drive(token, run.job);
-            }
-            Event::SeeControl { .. } => {
-                (term.control, term.names) = (self.control.clone(), self.names.clone());
-                term.jobs.iter_mut().for_each(|job| job.calm_since = job.calm_since.max(now));
-                self.drive_all(token);
+                self.drive_all(fencing_token);
             }
             _ => {}
         }
-    }
-
-    fn local_time(&self, token: u64) -> Timestamp {
-        let ahead = self.terms.get(&token).map_or(0, |term| self.ahead[term.replica]);
-        self.time(self.now + ahead)
     }
 }
 
@@ -358,8 +398,8 @@ mod tests {
         for seed in 0..20 {
             let mut rng = Rng::with_seed(seed);
             let mut world = World::with_jobs(plain_release(&mut rng), rng, true, false);
-            world.pass();
-            // What is due at the very end does not count.
+            world.run_events();
+            // An occurrence at the very end of the seed has had no time to run.
             let (start, end) = (world.time(0), world.time(world.now) - jiff::SignedDuration::from_millis(1));
             let mut due = 0;
             for (index, job) in world.releases[0].iter().enumerate() {

@@ -4,15 +4,16 @@ use jiff::Timestamp;
 
 use crate::plan::{JobIdentity, Occurrence, Policy, RunEnd, Timetable};
 
-/// When faults and edits end, and when the seed does. In between, all that waits must get done.
-pub(super) const QUIET: i64 = 4 * 3_600;
-pub(super) const END: i64 = QUIET + 3_600;
+/// The second at which faults and edits end. A quiet hour follows, in which all waiting runs must finish.
+pub(super) const QUIET_FROM: i64 = 4 * 3_600;
+/// The second at which the seed ends.
+pub(super) const END: i64 = QUIET_FROM + 3_600;
 /// The periods of lines, in seconds.
 pub(super) const PERIODS: [u64; 5] = [20, 60, 60, 300, 900];
 
 #[derive(Debug, Clone)]
 pub(super) struct Line {
-    /// It stays the same in all edits. No leader sees it.
+    /// Identifies the line across all edits. Only the oracle uses the id; leaders have to guess.
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) timetable: Timetable,
@@ -32,15 +33,29 @@ impl Line {
 /// A command that runs, or its background work.
 #[derive(Debug)]
 pub(super) struct Work {
-    /// The name under which it has started.
+    /// The name that the line had when the command started.
     pub(super) name: String,
+    /// The id of the line.
     pub(super) line: u64,
-    /// The driver that waits for its end.
+    /// The id of the driver that waits for the end of this work.
     pub(super) driver: u64,
     pub(super) occurrence: Occurrence,
     pub(super) until: i64,
-    /// How the command will end. `None`: this is its background work.
-    pub(super) end: Option<RunEnd>,
+    pub(super) kind: WorkKind,
+}
+
+#[derive(Debug)]
+pub(super) enum WorkKind {
+    /// A command, with the way in which it will end unless it is stopped.
+    Command(RunEnd),
+    /// Work that a command has left running after its exit.
+    Background,
+}
+
+impl Work {
+    pub(super) fn is_command(&self) -> bool {
+        matches!(self.kind, WorkKind::Command(_))
+    }
 }
 
 pub(super) fn time(second: i64) -> Timestamp {

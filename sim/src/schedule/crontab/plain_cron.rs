@@ -1,4 +1,4 @@
-//! S9: which occurrences a line may start. It follows from the files, and knows nothing of the records of jobs.
+//! The oracle for S9: which occurrences a line may start. It is derived from the files, not from the records of jobs.
 
 use std::collections::BTreeMap;
 
@@ -8,42 +8,53 @@ use crate::plan::OpenRun;
 /// Why a line may start an occurrence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// Plain cron would have started it with the same files.
+    /// Plain cron would have started the occurrence with the same files.
     Cron,
-    /// No leader could start it, and the last leader had the line, or one whose place the line has taken.
+    /// No leader could start the occurrence when it was due, and the last leader had this line or a line that it
+    /// replaces.
     CatchUp,
-    /// The manual lists this limit: cron would have started it for a line whose place this one has taken. That line has
-    /// left it in its queue, or waiting for a retry.
+    /// Cron would have started the occurrence for a line that this line replaces, and that line has left it queued or
+    /// waiting for a retry. The manual lists this exception.
     Inherited,
 }
 
-/// For each name, the seconds for which it may start.
+/// For each name, the times of the occurrences that may start under that name.
 #[derive(Default)]
 pub(super) struct PlainCron(BTreeMap<String, BTreeMap<i64, Reason>>);
 
 impl PlainCron {
-    /// Each second. `unled` are the jobs of the last leader that no leader can start now.
-    pub(super) fn pass<'a>(&mut self, now: i64, file: &[Line], unled: impl Iterator<Item = &'a String>) {
-        // A leader whose clock is a second ahead is at the next occurrence already.
-        let is_round = |second: &i64| PERIODS.iter().any(|period| second.unsigned_abs().is_multiple_of(*period));
-        let Some(second) = (now..=now + 1).find(is_round) else { return };
-        let due = file.iter().filter(|line| line.has_time(second)).map(|line| (&line.name, Reason::Cron));
-        for (name, reason) in unled.map(|name| (name, Reason::CatchUp)).chain(due) {
-            self.0.entry(name.clone()).or_default().insert(second, reason);
+    /// Allows the occurrences of this second. `unled_jobs` are the jobs of the last leader that no leader can start
+    /// now.
+    pub(super) fn on_second(&mut self, now: i64, file: &[Line], unled_jobs: &[&String]) {
+        // The next second counts too, because a leader whose clock is a second ahead has already reached it.
+        let can_be_due = |second: &i64| PERIODS.iter().any(|period| second.unsigned_abs().is_multiple_of(*period));
+        let Some(second) = (now..=now + 1).find(can_be_due) else { return };
+
+        for name in unled_jobs {
+            self.allowed_times(name).insert(second, Reason::CatchUp);
+        }
+        for line in file.iter().filter(|line| line.has_time(second)) {
+            self.allowed_times(&line.name).insert(second, Reason::Cron);
         }
     }
 
-    pub(super) fn replace(&mut self, old: &str, new: &str) {
-        let earlier = self.0.get(old).cloned().unwrap_or_default();
-        let allowed = self.0.entry(new.to_owned()).or_default();
-        for (second, reason) in earlier {
-            allowed.entry(second).or_insert(if reason == Reason::Cron { Reason::Inherited } else { reason });
+    fn allowed_times(&mut self, name: &str) -> &mut BTreeMap<i64, Reason> {
+        self.0.entry(name.to_owned()).or_default()
+    }
+
+    /// Allows the line `new` to start all that the line `old`, which it replaces, was allowed to start.
+    pub(super) fn inherit(&mut self, old: &str, new: &str) {
+        let inherited = self.0.get(old).cloned().unwrap_or_default();
+        let allowed = self.allowed_times(new);
+        for (second, reason) in inherited {
+            let reason = if reason == Reason::Cron { Reason::Inherited } else { reason };
+            allowed.entry(second).or_insert(reason);
         }
     }
 
-    /// This run waited for its next attempt while its line was away, so it must not get one.
-    pub(super) fn abandon(&mut self, name: &str, run: &OpenRun) {
-        self.0.entry(name.to_owned()).or_default().remove(&run.occurrence.time().as_second());
+    /// Forbids the retry that `run` was waiting for when its line was removed.
+    pub(super) fn forbid_retry(&mut self, name: &str, run: &OpenRun) {
+        self.allowed_times(name).remove(&run.occurrence.time().as_second());
     }
 
     pub(super) fn reason(&self, name: &str, second: i64) -> Option<Reason> {

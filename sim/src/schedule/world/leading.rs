@@ -1,212 +1,294 @@
-//! What a leader does with its jobs, and what happens to its requests.
+//! How a leader executes the steps of its jobs, and what the network does to its requests.
 
 use super::*;
-use crate::plan::{JobStep, OpenRun};
-use crate::schedule::audit::AFTERMATH;
-use crate::schedule::scenario::ONE_TIME;
+use crate::plan::{JobState, JobStep, Occurrence, OpenRun};
+use crate::schedule::audit::CLOCK_ERROR_AFTERMATH;
+use crate::schedule::scenario::ONE_TIME_JOB;
 use crate::schedule::store::JobWrite;
 
 impl World {
-    pub(super) fn drive_all(&mut self, token: u64) {
-        (0..self.records.len()).for_each(|job| self.drive(token, job));
-        let is_done = self.terms.get(&token).is_some_and(|term| {
-            term.jobs.iter().all(|job| job.is_done || job.has_retired) && term.jobs.iter().any(|job| job.is_done)
-        });
-        if is_done {
-            self.drop_term(token);
+    /// Drives all jobs of a term, and drops the term if they have finished draining.
+    pub(super) fn drive_all(&mut self, fencing_token: u64) {
+        for job in 0..self.records.len() {
+            self.drive(fencing_token, job);
+        }
+
+        let Some(term) = self.terms.get(&fencing_token) else { return };
+        let is_ending = term.drivers.iter().any(|driver| driver.is_done);
+        let are_all_finished = term.drivers.iter().all(|driver| driver.is_done || driver.has_retired);
+        if is_ending && are_all_finished {
+            self.drop_term(fencing_token);
         }
     }
 
-    /// What the driver of the crate does with one job.
-    pub(super) fn drive(&mut self, token: u64, job: usize) {
-        let now = self.local_time(token);
+    /// Executes the steps of one job until the job must wait, as the crate's `JobDriver` does.
+    pub(super) fn drive(&mut self, fencing_token: u64, job: usize) {
+        let clock = self.local_time(fencing_token);
         loop {
-            let Some(term) = self.terms.get_mut(&token) else { return };
-            let leading = &mut term.jobs[job];
-            if leading.flight.is_some() || leading.has_retired {
+            let Some(term) = self.terms.get_mut(&fencing_token) else { return };
+            let driver = &mut term.drivers[job];
+            if driver.request_in_flight.is_some() || driver.has_retired {
                 return;
             }
-            match leading.job.next(&term.control.for_job(&term.names[job]), now) {
-                JobStep::Read => return self.send(token, job, Request::Read),
-                JobStep::Write(state) => {
-                    let is_start = state.open.iter().any(|run| run.token == Some(token) && run.at == now);
-                    let is_removed = self.releases[term.release][job].is_removed && leading.calm_since < self.now;
-                    self.truth.check(!(is_start && is_removed), || format!("S5: the removed job {job} starts a run"));
-                    let version = self.flights + 1;
-                    let replaces = leading.version;
-                    let Some(decision) = self.decision(token, job) else { return };
-                    let write = JobWrite { replaces, version, state: *state, decision };
-                    return self.send(token, job, Request::Write(Box::new(write)));
+
+            let control = term.control.for_job(&term.job_names[job]);
+            match driver.job.next(&control, clock) {
+                JobStep::Read => {
+                    self.send(fencing_token, job, Request::Read);
+                    return;
                 }
-                JobStep::Start(run) if term.is_valid => self.start(token, job, &run),
+                JobStep::Write(state) => {
+                    self.write(fencing_token, job, *state, clock);
+                    return;
+                }
+                JobStep::Start(run) if term.phase.holds_lease() => self.start_run(fencing_token, job, &run),
+                // The lease is checked just before each start, so a deposed leader starts nothing.
                 JobStep::Start(run) => {
-                    leading.job.on_term_ending();
-                    leading.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
+                    driver.job.on_term_ending();
+                    driver.job.on_run_end(run.occurrence, RunEnd::Stopped(None));
                 }
                 JobStep::Abort(occurrence) => {
-                    let runs = self.truth.alive(token);
-                    if let Some(run) = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence) {
-                        self.truth.aborted(run);
-                        self.after(1..5 * SECOND, Event::RunEnds { token, run, end: RunEnd::Stopped(None) });
+                    if let Some(run) = self.find_alive_run(fencing_token, job, occurrence) {
+                        self.truth.on_abort(run);
+                        self.after(1..5 * SECOND, Event::RunEnds { fencing_token, run, end: RunEnd::Stopped(None) });
                     }
                 }
-                JobStep::Cancel(occurrence) => {
-                    let runs = self.truth.alive(token);
-                    let run = runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence);
-                    if let Some(run) = run.filter(|_| self.rng.u8(..4) > 0) {
-                        let end = if self.rng.u8(..4) == 0 { RunEnd::Succeeded } else { RunEnd::Stopped(None) };
-                        self.after(1..SECOND, Event::RunEnds { token, run, end });
-                    }
-                }
-                JobStep::Wait(until) => {
-                    let Some(until) = until else { return };
-                    let wait = (until.as_millisecond() - now.as_millisecond()).max(1);
-                    let at = self.now + wait;
-                    if leading.wake_at != at {
-                        leading.wake_at = at;
-                        self.queue.push(at as u64, Event::Wake { token, job });
+                JobStep::Cancel(occurrence) => self.cancel_for_overlap(fencing_token, job, occurrence),
+                JobStep::Wait(None) => return,
+                JobStep::Wait(Some(until)) => {
+                    let wait = (until.as_millisecond() - clock.as_millisecond()).max(1);
+                    let wake_at = self.now + wait;
+                    if driver.wake_at != Some(wake_at) {
+                        driver.wake_at = Some(wake_at);
+                        self.queue.push(wake_at as u64, Event::Wake { fencing_token, job });
                     }
                     return;
                 }
-                JobStep::Retire => leading.has_retired = true,
+                JobStep::Retire => driver.has_retired = true,
                 JobStep::Done => {
-                    leading.is_done = true;
+                    driver.is_done = true;
                     return;
                 }
             }
         }
     }
 
-    /// Who decides now about a job.
-    fn decision(&self, token: u64, job: usize) -> Option<Decision> {
-        let term = self.terms.get(&token)?;
-        let is_leading = term.is_valid && !term.is_frozen && !term.hands_off;
-        let is_leading = is_leading && !self.releases[term.release][job].is_removed;
-        let true_time = |time: i64| time.saturating_add(self.start);
-        Some(Decision {
-            policy: term.jobs[job].policy,
-            now: true_time(self.now),
-            ahead: self.ahead[term.replica],
-            calm_since: if is_leading { true_time(term.jobs[job].calm_since) } else { i64::MAX },
-            steady_since: true_time(self.steady_since),
-        })
+    fn write(&mut self, fencing_token: u64, job: usize, state: JobState, clock: Timestamp) {
+        let term = &self.terms[&fencing_token];
+        let driver = &term.drivers[job];
+
+        // S5: a removed job starts no run.
+        let starts_run = state.open.iter().any(|run| run.token == Some(fencing_token) && run.at == clock);
+        let is_removed = self.releases[term.release][job].is_removed && driver.calm_since < self.now;
+        self.truth.check(!(starts_run && is_removed), || format!("S5: the removed job {job} starts a run"));
+
+        // The new version is the id that `send` gives to this request.
+        let decision = self.decision(term, job);
+        let write = JobWrite { replaces: driver.version, version: self.last_id + 1, state, decision };
+        self.send(fencing_token, job, Request::Write(Box::new(write)));
     }
 
-    fn timetable(&self, token: u64, job: usize) -> String {
-        self.terms.get(&token).map_or_else(String::new, |term| self.releases[term.release][job].timetable.to_string())
+    fn find_alive_run(&self, fencing_token: u64, job: usize, occurrence: Occurrence) -> Option<AliveRun> {
+        let runs = self.truth.alive_runs(fencing_token);
+        runs.into_iter().find(|run| run.job == job && run.occurrence == occurrence)
     }
 
-    /// At least once an hour: is there something that nothing explains?
-    pub(super) fn audit(&mut self) {
-        let leader =
-            self.terms.last_key_value().map(|(token, term)| (*token, term.control.clone(), term.names.clone()));
-        for job in 0..self.records.len() {
-            if let Some((token, control, names)) = &leader
-                && let (Some(decision), Some(state)) = (self.decision(*token, job), &self.records[job].state)
-                // After the record was deleted, a frozen process of an earlier version may have written it.
-                && state.timetable == self.timetable(*token, job)
-            {
-                self.truth.audit(job, state, &control.for_job(&names[job]), &decision);
+    /// Tells a run to stop for a newer occurrence. The run may ignore that, or succeed before it can stop.
+    fn cancel_for_overlap(&mut self, fencing_token: u64, job: usize, occurrence: Occurrence) {
+        let Some(run) = self.find_alive_run(fencing_token, job, occurrence) else { return };
+        let ignores_cancellation = self.rng.u8(..4) == 0;
+        if ignores_cancellation {
+            return;
+        }
+
+        let end = if self.rng.u8(..4) == 0 { RunEnd::Succeeded } else { RunEnd::Stopped(None) };
+        self.after(1..SECOND, Event::RunEnds { fencing_token, run, end });
+    }
+
+    /// The circumstances in which the leader of `term` now decides about `job`.
+    fn decision(&self, term: &Term, job: usize) -> Decision {
+        let driver = &term.drivers[job];
+        let leads_job = term.phase == Phase::Leading && !self.releases[term.release][job].is_removed;
+        let unix_time = |time: i64| time.saturating_add(self.start);
+        Decision {
+            policy: driver.policy,
+            now: unix_time(self.now),
+            clock_error: self.clock_errors[term.replica],
+            calm_since: if leads_job { unix_time(driver.calm_since) } else { i64::MAX },
+            steady_since: unix_time(self.steady_since),
+        }
+    }
+
+    /// Checks the liveness of each job under the latest leader, and repeats that within an hour.
+    pub(super) fn audit_liveness(&mut self) {
+        if let Some(term) = self.terms.values().next_back() {
+            for (job, record) in self.records.iter().enumerate() {
+                let Some(state) = &record.state else { continue };
+                // After the record was deleted, a frozen process of an earlier release may have created it again.
+                if state.timetable != self.releases[term.release][job].timetable.to_string() {
+                    continue;
+                }
+
+                let decision = self.decision(term, job);
+                let control = term.control.for_job(&term.job_names[job]);
+                self.truth.check_progress(job, state, &control, &decision);
             }
         }
+
         self.after(1..60 * MINUTE, Event::Audit);
     }
 
-    /// Whether this term still holds the lease, draining or not, and nothing has disturbed the job for a minute.
-    fn is_calm(&self, token: u64, job: usize) -> bool {
-        let term = self.terms.get(&token).filter(|term| term.is_valid);
-        term.is_some_and(|term| term.jobs[job].calm_since < self.now - MINUTE) && self.records[job].state.is_some()
+    /// Whether the term still holds the lease, the job has a record, and no fault has disturbed the job for a minute.
+    fn is_calm(&self, fencing_token: u64, job: usize) -> bool {
+        let Some(term) = self.terms.get(&fencing_token) else { return false };
+        term.phase.holds_lease()
+            && term.drivers[job].calm_since < self.now - MINUTE
+            && self.records[job].state.is_some()
     }
 
-    /// S7
+    /// S7: a minute after a run has failed by itself, the record no longer shows that attempt as in progress.
     pub(super) fn audit_failure(&mut self, run: AliveRun) {
-        let mut open = self.records[run.job].state.iter().flat_map(|state| &state.open);
-        let is_shown =
-            open.any(|it| (it.occurrence, it.attempt, it.token) == (run.occurrence, run.attempt, Some(run.token)));
+        let is_same_attempt = |open: &OpenRun| {
+            open.occurrence == run.occurrence && open.attempt == run.attempt && open.token == Some(run.fencing_token)
+        };
+        let is_shown = self.records[run.job].state.as_ref().is_some_and(|state| state.open.iter().any(is_same_attempt));
+
         // A backfill may have started the same occurrence again.
-        let is_open = is_shown && !self.truth.alive(run.token).contains(&run) && !run.occurrence.is_backfilled();
-        let is_lost = is_open && self.is_calm(run.token, run.job);
+        let may_run_again = self.truth.alive_runs(run.fencing_token).contains(&run) || run.occurrence.is_backfilled();
+        let is_lost = is_shown && !may_run_again && self.is_calm(run.fencing_token, run.job);
         self.truth.check(!is_lost, || format!("S7: {run:?} has failed by itself, and the record does not show it"));
     }
 
-    /// S8
+    /// S8: an undisturbed leader tells a run to stop within a minute of the operator's cancellation.
     pub(super) fn audit_cancel(&mut self, job: usize) {
         // A run whose record was deleted can't be cancelled.
-        let has_open = self.records[job].state.as_ref().is_some_and(|state| !state.open.is_empty());
-        if self.is_calm(self.last_token, job) && has_open {
-            self.truth.check_cancelled(self.last_token, job, self.now - MINUTE);
+        let has_open_runs = self.records[job].state.as_ref().is_some_and(|state| !state.open.is_empty());
+        if self.is_calm(self.last_fencing_token, job) && has_open_runs {
+            self.truth.check_cancelled_runs_stop(self.last_fencing_token, job, self.now - MINUTE);
         }
     }
 
-    fn start(&mut self, token: u64, job: usize, run: &OpenRun) {
-        self.trace(|| format!("job {job} {} starts in term {token}, attempt {}", run.occurrence, run.attempt));
-        let alive = AliveRun::new(token, job, run.occurrence, run.attempt);
-        let is_cancelled = self.truth.was_cancelled(alive, self.now - CONTROL_POLL);
-        self.truth.check(!is_cancelled, || format!("S8: {alive:?} starts although it was cancelled"));
-        let paused = self.control.paused.get(&self.names[job]).map(|pause| pause.since.as_millisecond());
-        let paused_for = paused.map(|since| self.start + self.now - since);
-        let is_long_paused = paused_for.is_some_and(|time| time > CONTROL_POLL + 30 * SECOND);
-        let Some(term) = self.terms.get(&token) else { return };
-        let is_steady = self.steady_since < self.now - AFTERMATH;
-        let (is_ending, job) = (term.hands_off && !term.is_in_overtime, &self.releases[term.release][job]);
-        let (policy, length) = (term.jobs[alive.job].policy, job.length(&mut self.rng));
-        let now = self.start + self.now;
-        self.oracle.job(alive.job).started(run.occurrence, run.attempt, now..now + length);
-        self.truth.start(alive, policy, is_long_paused, is_ending);
-        // A one-time job may get its time after the pause.
-        if is_steady && run.attempt == 1 && alive.job != ONE_TIME {
-            self.truth.check_pauses(alive);
+    fn start_run(&mut self, fencing_token: u64, job: usize, run: &OpenRun) {
+        let OpenRun { occurrence, attempt, .. } = *run;
+        let run = AliveRun { fencing_token, job, occurrence, attempt };
+        self.trace(|| format!("job {job} {occurrence} starts in term {fencing_token}, attempt {attempt}"));
+
+        // S8: a cancelled run gets no further attempt once the leader must have seen the cancellation.
+        let is_cancelled = self.truth.was_cancelled_before(run, self.now - CONTROL_POLL_INTERVAL);
+        self.truth.check(!is_cancelled, || format!("S8: {run:?} starts although it was cancelled"));
+
+        let now = self.unix_now();
+        let term = &self.terms[&fencing_token];
+        let length = self.releases[term.release][job].draw_run_length(&mut self.rng);
+        self.oracle.job(job).on_start(occurrence, attempt, now..now + length);
+
+        // A pause counts only when the leader has had time to read it.
+        let pause = self.control.paused.get(&self.job_names[job]);
+        let is_long_paused =
+            pause.is_some_and(|pause| now - pause.since.as_millisecond() > CONTROL_POLL_INTERVAL + 30 * SECOND);
+        let is_term_ending = term.phase == Phase::HandingOff;
+        self.truth.on_start(run, term.drivers[job].policy, is_long_paused, is_term_ending);
+
+        // The one-time job is exempt, because a release after the pause may give it a time within the pause.
+        let are_clocks_steady = self.steady_since < self.now - CLOCK_ERROR_AFTERMATH;
+        if are_clocks_steady && attempt == 1 && job != ONE_TIME_JOB {
+            self.truth.check_not_due_in_pause(run);
         }
+
         let end = match self.rng.u8(..18) {
             0 => RunEnd::AmbiguousError(String::new()),
             1 | 2 => RunEnd::Failed(String::new()),
             _ => RunEnd::Succeeded,
         };
-        self.after(length..length + 1, Event::RunEnds { token, run: alive, end });
+        self.after(length..length + 1, Event::RunEnds { fencing_token, run, end });
     }
 
-    fn send(&mut self, token: u64, job: usize, request: Request) {
-        self.flights += 1;
-        let flight = self.flights;
-        if let Some(term) = self.terms.get_mut(&token) {
-            term.jobs[job].flight = Some(flight);
+    pub(super) fn end_run(&mut self, fencing_token: u64, run: AliveRun, end: RunEnd) {
+        let has_succeeded = end == RunEnd::Succeeded;
+        let has_failed_by_itself = matches!(end, RunEnd::Failed(_));
+        let was_alive = self.truth.end_run(run, has_succeeded);
+        if !was_alive {
+            return;
         }
+
+        let now = self.unix_now();
+        let Some(term) = self.terms.get_mut(&fencing_token) else { return };
+        let driver = &mut term.drivers[run.job];
+        if !has_succeeded && let Some(pause) = driver.policy.retries.pause_after(run.attempt) {
+            let retry_at = now + pause.as_secs() as i64 * SECOND;
+            self.oracle.job(run.job).on_retry_wait(run.occurrence, retry_at);
+        }
+        driver.job.on_run_end(run.occurrence, end);
+
+        if has_failed_by_itself {
+            self.after(MINUTE..MINUTE + 1, Event::AuditFailure { run });
+        }
+        self.trace(|| format!("{run:?} ends: {has_succeeded}"));
+        self.drive(fencing_token, run.job);
+    }
+
+    fn send(&mut self, fencing_token: u64, job: usize, request: Request) {
+        self.last_id += 1;
+        let request_id = self.last_id;
+        if let Some(term) = self.terms.get_mut(&fencing_token) {
+            term.drivers[job].request_in_flight = Some(request_id);
+        }
+
         let has_fault = !self.is_quiet() && self.rng.u8(..25) == 0;
         if !has_fault {
-            return self
-                .after(1..50, Event::Arrive { token, job, flight, request: Box::new(request), is_answered: true });
+            let request = Box::new(request);
+            self.after(1..50, Event::Arrive { fencing_token, job, request_id, request, has_response: true });
+            return;
         }
-        if let Some(term) = self.terms.get_mut(&token) {
-            term.jobs[job].calm_since = self.now + 10 * SECOND;
+
+        let now = self.unix_now();
+        self.oracle.job(job).on_fault(now);
+        if let Some(term) = self.terms.get_mut(&fencing_token) {
+            term.drivers[job].calm_since = self.now + 10 * SECOND;
         }
-        self.oracle.job(job).disturbed(self.start + self.now);
-        // Lost, answered too late or not at all, or sent twice.
-        self.after(5 * SECOND..5 * SECOND + 1, Event::Answer { token, job, flight, record: None });
-        for _ in 0..self.rng.u8(..3) {
-            let (request, is_answered) = (Box::new(request.clone()), self.rng.bool());
-            let most = [100, 10 * SECOND, 60 * MINUTE][self.rng.usize(..3)];
-            self.after(1..most, Event::Arrive { token, job, flight, request, is_answered });
+
+        // The fault models a bad network. The leader gives up after 5 s. The request arrives never, once or twice, up
+        // to an hour late, and each response may be lost.
+        self.after(5 * SECOND..5 * SECOND + 1, Event::Response { fencing_token, job, request_id, record: None });
+        let copies = self.rng.u8(..3);
+        for _ in 0..copies {
+            let request = Box::new(request.clone());
+            let has_response = self.rng.bool();
+            let max_delay = [100, 10 * SECOND, 60 * MINUTE][self.rng.usize(..3)];
+            self.after(1..max_delay, Event::Arrive { fencing_token, job, request_id, request, has_response });
         }
     }
 
-    pub(super) fn arrive(&mut self, token: u64, job: usize, flight: u64, request: Request, is_answered: bool) {
-        let is_leading =
-            self.terms.get(&token).is_some_and(|term| term.is_valid && (!term.hands_off || term.is_in_overtime));
-        if !is_leading || self.records[job].state.is_none() {
-            self.oracle.job(job).disturbed(self.start + self.now);
+    /// The table executes a request.
+    pub(super) fn on_arrival(
+        &mut self,
+        fencing_token: u64,
+        job: usize,
+        request_id: u64,
+        request: Request,
+        has_response: bool,
+    ) {
+        // For the oracle, a request of an ending or earlier term is a fault, and so is a missing record.
+        let is_from_leader = matches!(self.phase(fencing_token), Some(Phase::Leading | Phase::LongDrain));
+        if !is_from_leader || self.records[job].state.is_none() {
+            let now = self.unix_now();
+            self.oracle.job(job).on_fault(now);
         }
+
+        // The duplicate of an applied write is accepted, but changes nothing.
         if let Request::Write(write) = request
             && self.records[job].accepts(&write)
             && self.records[job].version != write.version
         {
             let JobWrite { version, state, decision, .. } = *write;
-            self.trace(|| format!("job {job} is written by term {token}: {state:?}"));
-            self.truth.written(job, self.records[job].state.as_ref(), &state, &decision);
+            self.trace(|| format!("job {job} is written by term {fencing_token}: {state:?}"));
+            self.truth.on_write(job, self.records[job].state.as_ref(), &state, &decision);
             self.records[job] = StoredJob { version, state: Some(state) };
         }
-        if is_answered {
+
+        if has_response {
             let record = Some(Box::new(self.records[job].clone()));
-            self.after(1..50, Event::Answer { token, job, flight, record });
+            self.after(1..50, Event::Response { fencing_token, job, request_id, record });
         }
     }
 }
