@@ -1,7 +1,11 @@
 //! Groups of shards under test: a seeded simulator, and a model check.
 //!
-//! What decides is the real plan (`src/shards/plan`). Leases are modelled by what they promise (I1, I2, I5), which the
-//! simulator of elections checks. The invariants O1 to O6 are in `docs/internals/rules.md`.
+//! The crate's own `src/shards/plan` makes all decisions. Leases are modelled by their guarantees (I1, I2, I5), which
+//! the simulator of elections checks. The rules G1 to G13 and the invariants O1 to O6 are in `docs/internals/rules.md`.
+//!
+//! - [`world`] injects random faults that come to an end, and checks O1 to O4 and O6.
+//! - [`sweep`] runs the same simulator under the trouble of [`lasting`], and checks O5.
+//! - [`model`] tries every order of events for the rules G1 to G7.
 //!
 //! `cargo test --profile sweeps --test faults shards::` uses real leases, and `tests/behaviour` covers checkpoints.
 
@@ -17,7 +21,7 @@ use world::{SEEDS_AN_HOUR, World};
 
 use crate::simulator::search_seeds;
 
-/// Returns what happened in all seeds, or the first seed that breaks an invariant, and how.
+/// Returns the sum of the counts of all seeds, or the first seed that violates an invariant, with the violation.
 pub(crate) fn search(hours: u64, from: u64, threads: usize) -> Result<Counts, (u64, String)> {
     search_seeds(from..from + hours * SEEDS_AN_HOUR, threads, |seed| one(seed, false), Counts::add)
 }
@@ -32,7 +36,8 @@ mod tests {
     use super::lasting::KINDS;
     use crate::shard_plan::{Balance, FailureHistory, GroupMap, ShardSet};
 
-    /// The limits of single seeds, with 2, 4 and 8 members. Averages need the seeds of `shards-trouble`.
+    /// Checks the limits of O5 for single seeds, with 2, 4 and 8 members. The limits on averages need more seeds, which
+    /// the command `shards-trouble` runs.
     #[test]
     fn work_gets_done_while_trouble_lasts() {
         for (kind, seed) in (0..KINDS.len()).flat_map(|kind| [(kind, 1), (kind, 3), (kind, 7)]) {

@@ -1,4 +1,7 @@
-//! The simulator or the model check must notice each broken rule of shards. `mutants/g*.patch` break the others.
+//! The simulator or the model check must catch each of these mutants of the rules of shards.
+//!
+//! The simulator does not run the code that does I/O. The mutants of that code are `tests/data/mutants/g*.diff`, and
+//! each names the test that must catch it.
 
 use std::fmt::Write;
 
@@ -6,9 +9,11 @@ use super::model::{Bounds, check};
 use super::one;
 use crate::mutant::{Mutant, run_with};
 
+/// How many seeds are tried for each mutant.
 const SEEDS: u64 = 1_000;
 
-const BROKEN: [(Mutant, &str); 11] = [
+/// Each mutant, with the rule that it breaks.
+const MUTANTS: [(Mutant, &str); 11] = [
     (Mutant::UnconditionalMapWrite, "G1: a write replaces whatever map it finds"),
     (Mutant::AcceptsOlderMap, "G1: a member acts on an older map"),
     (Mutant::InheritsSlotEntry, "G2: a member takes any entry in its slot for its own"),
@@ -22,22 +27,50 @@ const BROKEN: [(Mutant, &str); 11] = [
     (Mutant::StuckShardMovesAtOnce, "G10: a shard moves as soon as a surviving handle is invalid"),
 ];
 
-/// A table of what notices each broken rule, and whether all were noticed.
+/// Returns a table of the invariants that catch each mutant, and whether each mutant was caught.
 pub(crate) fn table() -> (String, bool) {
     let mut text = "| what is broken | simulator | model check |\n| --- | --- | --- |\n".to_owned();
-    let mut holds = true;
-    let invariant = |broken: String| Some(broken.split_once(':')?.0.to_owned());
-    for (mutant, what) in BROKEN {
-        let in_seed = |seed| Some(format!("{} in seed {seed}", invariant(one(seed, false).err()?)?));
-        let simulated = run_with(mutant, || (0..SEEDS).find_map(in_seed));
-        // The model has no time.
-        let mut bounds = Bounds::QUICK.into_iter().filter(|_| mutant != Mutant::StuckShardMovesAtOnce);
-        let modelled = bounds.find_map(|bounds| invariant(check(bounds, Some(mutant), 1).err()?));
-        holds &= simulated.is_some() || modelled.is_some();
-        let [simulated, modelled] = [simulated, modelled].map(|found| found.unwrap_or_else(|| "-".to_owned()));
-        let _ = writeln!(text, "| {what} | {simulated} | {modelled} |");
+    let mut are_all_caught = true;
+
+    for (mutant, description) in MUTANTS {
+        let by_simulator = run_with(mutant, catch_by_simulator);
+        let by_model = catch_by_model(mutant);
+        if by_simulator.is_none() && by_model.is_none() {
+            are_all_caught = false;
+        }
+
+        let by_simulator = by_simulator.as_deref().unwrap_or("-");
+        let by_model = by_model.as_deref().unwrap_or("-");
+        let _ = writeln!(text, "| {description} | {by_simulator} | {by_model} |");
     }
-    (text, holds)
+    (text, are_all_caught)
+}
+
+/// Names the first seed that violates an invariant, and that invariant.
+fn catch_by_simulator() -> Option<String> {
+    (0..SEEDS).find_map(|seed| {
+        let violation = one(seed, false).err()?;
+        Some(format!("{} in seed {seed}", invariant(&violation)?))
+    })
+}
+
+/// Names the invariant that the model violates with `mutant`.
+fn catch_by_model(mutant: Mutant) -> Option<String> {
+    // This mutant only shortens a wait, and the model has no time.
+    if mutant == Mutant::StuckShardMovesAtOnce {
+        return None;
+    }
+
+    Bounds::QUICK.into_iter().find_map(|bounds| {
+        let violation = check(bounds, Some(mutant), 1).err()?;
+        invariant(&violation).map(str::to_owned)
+    })
+}
+
+/// The name of the invariant with which the message of a violation begins.
+fn invariant(violation: &str) -> Option<&str> {
+    let (invariant, _) = violation.split_once(':')?;
+    Some(invariant)
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! O5: each kind of lasting trouble in groups of each size, beside the same group without blame.
+//! The check of O5. It runs each kind of lasting trouble in groups of each size, once with *blame* and once without.
+//! Blame is what G9 and G13 do: they move failing shards, and keep shards away from members that keep crashing.
 //!
-//! A *loss* is the points of time that sound shards run less than without blame. The two runs of a seed get the same blows,
-//! but their shards are in different places. So single seeds differ by chance too, in both directions.
+//! A *loss* is the percentage points of time by which sound shards run less with blame than without. The two runs of a
+//! seed get the same faults, but their shards are in different places. So single seeds also differ by chance, in both
+//! directions.
 
 use std::fmt::Write;
 
@@ -10,127 +12,163 @@ use super::world::World;
 use super::world::trouble::Outcome;
 use crate::simulator::search_seeds;
 
-/// The most that the seeds of one kind and size may lose on average: with their average shard, and with their worst.
-const MEAN_LOSS: f64 = 5.0;
-const WORST_LOSS: f64 = 15.0;
+/// O5: the limit on the loss of the average shard, averaged over the seeds of one kind of trouble and one size of
+/// group.
+const MAX_MEAN_LOSS: f64 = 5.0;
+/// O5: the limit on the loss of the worst shard, averaged in the same way.
+const MAX_WORST_LOSS: f64 = 15.0;
 
 /// One seed, with blame and without.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pair {
     seed: u64,
     members: usize,
-    with: Outcome,
-    without: Outcome,
+    with_blame: Outcome,
+    without_blame: Outcome,
 }
 
 impl Pair {
     fn mean_loss(&self) -> f64 {
-        self.without.mean - self.with.mean
+        self.without_blame.mean - self.with_blame.mean
     }
 
     fn worst_loss(&self) -> f64 {
-        self.without.worst - self.with.worst
+        self.without_blame.worst - self.with_blame.worst
     }
 }
 
-/// Runs one seed of one kind.
+/// Runs one seed of the kind of trouble with this index in [`KINDS`].
 pub(crate) fn one(kind: usize, seed: u64, prints: bool) -> Result<Pair, String> {
     if kind >= KINDS.len() {
         return Err(format!("nothing: the kinds are 0 to {}", KINDS.len() - 1));
     }
+
     let scenario = Scenario::draw(kind, seed);
     if prints {
         println!("{scenario:?}");
     }
-    let run = |blames| World::troubled(&scenario, seed, blames, prints && blames).endure();
-    let pair = run(true).and_then(|with| Ok(Pair { seed, members: scenario.members, with, without: run(false)? }));
-    pair.and_then(|pair| check(&scenario, pair.with).map(|()| pair))
-        .map_err(|broken| format!("{broken}, in {scenario:?}"))
+    run_pair(&scenario, seed, prints).map_err(|violation| format!("{violation}, in {scenario:?}"))
 }
 
-/// What holds in each single seed. Without these limits, switching blame off would pass the sweep.
-fn check(scenario: &Scenario, outcome: Outcome) -> Result<(), String> {
-    // Other members have room for the shards, and one that dies is soon back.
-    let has_room = scenario.members > 1 && scenario.max.is_none();
-    let restarts_soon = scenario.restart <= 5_000;
+fn run_pair(scenario: &Scenario, seed: u64, prints: bool) -> Result<Pair, String> {
+    let with_blame = World::with_trouble(scenario, seed, true, prints).run_trouble()?;
+    let without_blame = World::with_trouble(scenario, seed, false, false).run_trouble()?;
+    check_single_seed(scenario, with_blame)?;
+    Ok(Pair { seed, members: scenario.members, with_blame, without_blame })
+}
+
+/// O5: the absolute limits for each seed. Without them, a group that never blames would lose nothing, and pass the
+/// sweep.
+fn check_single_seed(scenario: &Scenario, outcome: Outcome) -> Result<(), String> {
+    let have_others_room = scenario.members > 1 && scenario.max_shards.is_none();
+    let restarts_soon = scenario.restart_delay <= 5_000;
+
     let holds = match scenario.troubles[..] {
-        [Trouble::CrashLoop { .. }] if has_room => outcome.worst >= 85.0,
-        // Beside a shard that saves, work that returns `Ok` looks like work without traffic.
-        [Trouble::BrokenHost { spares: true, is_silent: true, .. }] => true,
-        [Trouble::BrokenHost { fails_after: ..=12_000, .. }] if has_room => outcome.worst >= 50.0,
-        [Trouble::Killer { kills_after: ..=20_000, .. }] if has_room && restarts_soon => {
-            outcome.has_found_killer && outcome.worst >= 70.0 && (scenario.members < 4 || outcome.mean >= 88.0)
+        // Shards leave a member that keeps crashing.
+        [Trouble::CrashLoop { .. }] if have_others_room => outcome.worst >= 85.0,
+        // Work that returns `Ok` beside a shard that saves checkpoints looks like work without traffic, so the group
+        // can't detect this broken host.
+        [Trouble::BrokenHost { spares_one: true, is_silent: true, .. }] => true,
+        // Shards leave a host on which they fail quickly.
+        [Trouble::BrokenHost { fails_after: ..=12_000, .. }] if have_others_room => outcome.worst >= 50.0,
+        // The group finds the shard that kills its process, and protects the other shards from it.
+        [Trouble::Killer { kills_after: ..=20_000, .. }] if have_others_room && restarts_soon => {
+            outcome.has_blamed_bad_shard && outcome.worst >= 70.0 && (scenario.members < 4 || outcome.mean >= 88.0)
         }
-        [Trouble::Poison { fails_after, .. }] => outcome.gap <= 1_000 && (fails_after > 30_000 || outcome.starts == 0),
-        [Trouble::WorkOutage { .. }] => outcome.moves == 0 && (scenario.shards == 1 || outcome.gap <= 5_000),
-        [Trouble::RareFailures { every: 5_000.. }] => outcome.moves == 0 && outcome.gap <= 2_000,
-        [Trouble::LargeDeploy { .. }] => outcome.worst >= 75.0 && outcome.moves <= 8,
+        // A shard that fails everywhere hardly disturbs the others, and restarts none of them if it fails quickly.
+        [Trouble::Poison { fails_after, .. }] => {
+            outcome.longest_gap <= 1_000 && (fails_after > 30_000 || outcome.starts == 0)
+        }
+        // Failures that affect all members alike move no shard, and work restarts soon.
+        [Trouble::WorkOutage { .. }] => {
+            outcome.max_moves == 0 && (scenario.shards == 1 || outcome.longest_gap <= 5_000)
+        }
+        [Trouble::RareFailures { every: 5_000.. }] => outcome.max_moves == 0 && outcome.longest_gap <= 2_000,
+        // A deploy does not pass shards from one leaving member to the next again and again.
+        [Trouble::LargeDeploy { .. }] => outcome.worst >= 75.0 && outcome.max_moves <= 8,
         _ => true,
     };
     if holds { Ok(()) } else { Err(format!("O5: {outcome:?}")) }
 }
 
-/// Tries each kind of trouble with this many seeds. Returns the report, as an error if something breaks O5.
+/// Tries each kind of trouble with this many seeds. Returns the report, as an error if O5 is violated.
 pub(crate) fn run(seeds: u64, threads: usize) -> Result<String, String> {
-    let mut losses = "loss of the average shard / of the worst, by the number of members\n".to_owned();
-    let _ = writeln!(losses, "{:18}{}", "", (1..=MAX_MEMBERS).fold(String::new(), |all, n| all + &format!("{n:>12}")));
-    let mut seeds_text = "share of the time with blame (without), and the worst seeds\n".to_owned();
-    let mut broken = Vec::new();
+    let sizes: String = (1..=MAX_MEMBERS).map(|members| format!("{members:>12}")).collect();
+    let mut losses = format!("loss of the average shard / of the worst, by the number of members\n{:18}{sizes}\n", "");
+    let mut summaries = "share of the time with blame (without), and the worst seeds\n".to_owned();
+    let mut violations = Vec::new();
+
     for (kind, name) in KINDS.into_iter().enumerate() {
-        let run = |seed| one(kind, seed, false).map(|pair| vec![pair]);
-        let mut pairs = search_seeds(0..seeds, threads, run, |all: &mut Vec<Pair>, more| all.extend(more))
-            .map_err(|(seed, broken)| format!("{broken}; replay: shards-trouble-one {kind} {seed}"))?;
-        pairs.sort_by_key(|pair| pair.seed);
+        let pairs = run_kind(kind, seeds, threads)?;
+        let _ = writeln!(summaries, "{kind:>2} {name}: {}", summary(&pairs));
+
         let _ = write!(losses, "{name:18}");
         for members in 1..=MAX_MEMBERS {
             let of_size = || pairs.iter().filter(|pair| pair.members == members);
-            let (mean, worst) = (average(of_size().map(Pair::mean_loss)), average(of_size().map(Pair::worst_loss)));
-            let _ = write!(losses, "{:>12}", format!("{mean:.1}/{worst:.1}"));
-            if mean > MEAN_LOSS || worst > WORST_LOSS {
-                broken.push(format!("{name} with {members} members"));
+            let mean_loss = average(of_size().map(Pair::mean_loss));
+            let worst_loss = average(of_size().map(Pair::worst_loss));
+            let _ = write!(losses, "{:>12}", format!("{mean_loss:.1}/{worst_loss:.1}"));
+            if mean_loss > MAX_MEAN_LOSS || worst_loss > MAX_WORST_LOSS {
+                violations.push(format!("{name} with {members} members"));
             }
         }
         losses.push('\n');
-        let _ = writeln!(seeds_text, "{kind:>2} {name}: {}", summary(&pairs));
     }
+
     let deploys = seeds.div_ceil(MAX_MEMBERS as u64);
-    let worst = (0..deploys).try_fold(100.0, |worst: f64, seed| large_deploy(seed).map(|it| worst.min(it.worst)))?;
+    let mut worst: f64 = 100.0;
+    for seed in 0..deploys {
+        let outcome = run_large_deploy(seed).map_err(|violation| format!("{violation}, in large deploy {seed}"))?;
+        worst = worst.min(outcome.worst);
+    }
+
     let text = format!(
-        "{seeds} seeds of each kind:\n\n{losses}\n{seeds_text}\nin {deploys} large deploys, each shard ran {worst:.1} % of the time"
+        "{seeds} seeds of each kind:\n\n{losses}\n{summaries}\nin {deploys} large deploys, each shard ran {worst:.1} % of the time"
     );
-    if broken.is_empty() { Ok(text) } else { Err(format!("O5 for {}, in {text}", broken.join(", "))) }
+    if violations.is_empty() { Ok(text) } else { Err(format!("O5 for {}, in {text}", violations.join(", "))) }
 }
 
-fn large_deploy(seed: u64) -> Result<Outcome, String> {
+/// Runs all seeds of one kind of trouble, and returns them in order.
+fn run_kind(kind: usize, seeds: u64, threads: usize) -> Result<Vec<Pair>, String> {
+    let run_seed = |seed| one(kind, seed, false).map(|pair| vec![pair]);
+    let mut pairs = search_seeds(0..seeds, threads, run_seed, |all: &mut Vec<Pair>, more| all.extend(more))
+        .map_err(|(seed, violation)| format!("{violation}; replay: shards-trouble-one {kind} {seed}"))?;
+    pairs.sort_by_key(|pair| pair.seed);
+    Ok(pairs)
+}
+
+fn run_large_deploy(seed: u64) -> Result<Outcome, String> {
     let scenario = Scenario::large_deploy(seed);
-    let outcome = World::troubled(&scenario, seed, true, false).endure();
-    let checked = outcome.and_then(|outcome| check(&scenario, outcome).map(|()| outcome));
-    checked.map_err(|broken| format!("{broken}, in large deploy {seed}"))
+    let outcome = World::with_trouble(&scenario, seed, true, false).run_trouble()?;
+    check_single_seed(&scenario, outcome)?;
+    Ok(outcome)
 }
 
+/// 0 if there are no values.
 fn average(values: impl Iterator<Item = f64>) -> f64 {
     let (sum, count) = values.fold((0.0, 0_u32), |(sum, count), value| (sum + value, count + 1));
     sum / f64::from(count.max(1))
 }
 
 fn summary(pairs: &[Pair]) -> String {
-    let mean = |of: fn(&Pair) -> f64| average(pairs.iter().map(of));
-    let count = |counts: fn(&Pair) -> bool| pairs.iter().filter(|pair| counts(pair)).count();
-    let worst = |loss: fn(&Pair) -> f64| {
+    let mean = |figure: fn(&Pair) -> f64| average(pairs.iter().map(figure));
+    let count = |matches: fn(&Pair) -> bool| pairs.iter().filter(|pair| matches(pair)).count();
+    let largest = |loss: fn(&Pair) -> f64| {
         let pair = pairs.iter().max_by(|one, other| loss(one).total_cmp(&loss(other)));
         pair.map(|pair| format!("{:.1} in seed {}", loss(pair), pair.seed)).unwrap_or_default()
     };
+
     format!(
         "average shard {:.1} % ({:.1} %), worst {:.1} % ({:.1} %); largest losses {} / {}; {} seeds above a limit, {} blame a \
          sound shard, {} the one that kills",
-        mean(|pair| pair.with.mean),
-        mean(|pair| pair.without.mean),
-        mean(|pair| pair.with.worst),
-        mean(|pair| pair.without.worst),
-        worst(Pair::mean_loss),
-        worst(Pair::worst_loss),
-        count(|pair| pair.mean_loss() > MEAN_LOSS || pair.worst_loss() > WORST_LOSS),
-        count(|pair| pair.with.has_blamed_sound_shard),
-        count(|pair| pair.with.has_found_killer),
+        mean(|pair| pair.with_blame.mean),
+        mean(|pair| pair.without_blame.mean),
+        mean(|pair| pair.with_blame.worst),
+        mean(|pair| pair.without_blame.worst),
+        largest(Pair::mean_loss),
+        largest(Pair::worst_loss),
+        count(|pair| pair.mean_loss() > MAX_MEAN_LOSS || pair.worst_loss() > MAX_WORST_LOSS),
+        count(|pair| pair.with_blame.has_blamed_sound_shard),
+        count(|pair| pair.with_blame.has_blamed_bad_shard),
     )
 }

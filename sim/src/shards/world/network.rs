@@ -1,8 +1,8 @@
-//! Requests for the map: lost, late, stale and throttled.
+//! The reads and writes of the map. They may be lost, late, duplicated, stale or throttled.
 
 use std::sync::Arc;
 
-use super::{CALM, Event, Input, World};
+use super::{Event, FAULTS_END, Input, World};
 use crate::mutant::{Mutant, on};
 use crate::protocol::Consistency;
 use crate::shard_plan::{GroupMap, Response};
@@ -11,69 +11,99 @@ use crate::shard_plan::{GroupMap, Response};
 const TIMEOUT: u64 = 8_000;
 
 impl World {
-    pub(super) fn is_unlucky(&mut self) -> bool {
-        self.now < CALM && self.rng.u8(..) < self.loss
+    /// Draws whether a message meets a fault of the network. The caller decides what the fault does.
+    pub(super) fn draw_network_fault(&mut self) -> bool {
+        self.now < FAULTS_END && self.rng.u8(..) < self.network_fault_rate
     }
 
-    pub(super) fn longest_delay(&mut self) -> u64 {
-        if self.is_unlucky() { TIMEOUT / 2 } else { 15 }
+    /// Draws the limit on the delay of a message. A fault models congestion, which delays the message by seconds.
+    pub(super) fn draw_max_delay(&mut self) -> u64 {
+        if self.draw_network_fault() { TIMEOUT / 2 } else { 15 }
     }
 
-    fn fail(&mut self, longest: u64, node: usize) {
+    fn fail_within(&mut self, max_delay: u64, node: usize) {
         self.counts.failed_requests += 1;
-        self.within(longest, node, Input::Response(Response::Failed));
+        self.send_within(max_delay, node, Input::Response(Response::Failed));
     }
 
+    /// Sends a response, which may be lost or late.
     fn respond(&mut self, node: usize, response: Response) {
-        let cut_for = self.nodes[node].cut_until.saturating_sub(self.now);
-        if cut_for > 0 || self.is_unlucky() {
-            // The client resends, so a request does not outlast a cut. Otherwise polls could miss each gap between cuts.
-            return self.fail(if cut_for > 0 { cut_for.min(TIMEOUT) } else { TIMEOUT }, node);
+        let partition_left = self.nodes[node].partitioned_until.saturating_sub(self.now);
+        if partition_left > 0 {
+            // The real client resends, so a request does not outlast a partition. If it did, a member's polls could
+            // miss every gap between two partitions.
+            self.fail_within(partition_left.min(TIMEOUT), node);
+        } else if self.draw_network_fault() {
+            self.fail_within(TIMEOUT, node);
+        } else {
+            let max_delay = self.draw_max_delay();
+            self.send_within(max_delay, node, Input::Response(response));
         }
-        let longest = self.longest_delay();
-        self.within(longest, node, Input::Response(response));
     }
 
     pub(super) fn read(&mut self, node: usize, consistency: Consistency) {
-        if self.now < self.throttled_until && self.rng.u8(..4) == 0 {
-            return self.fail(100, node);
+        let is_throttled = self.now < self.throttled_until && self.rng.u8(..4) == 0;
+        if is_throttled {
+            self.fail_within(100, node);
+            return;
         }
-        let age = if consistency == Consistency::Eventual && self.is_unlucky() { self.rng.usize(1..4) } else { 0 };
-        self.respond(node, Response::Done(Arc::clone(&self.maps[self.maps.len().saturating_sub(1 + age)])));
+
+        // An eventually consistent read may return a map that is up to three revisions old.
+        let is_stale = consistency == Consistency::Eventual && self.draw_network_fault();
+        let age = if is_stale { self.rng.usize(1..4) } else { 0 };
+        let map = Arc::clone(&self.maps[self.maps.len().saturating_sub(1 + age)]);
+        self.respond(node, Response::Done(map));
     }
 
     pub(super) fn write(&mut self, node: usize, map: Arc<GroupMap>) {
         let replaces = map.revision - 1;
-        if (self.now < self.throttled_until && self.rng.u8(..10) > 0) || !self.admits(&map) {
-            return self.fail(100, node);
+        let is_throttled = self.now < self.throttled_until && self.rng.u8(..10) > 0;
+        let is_admitted = !is_throttled && self.try_use_write_capacity(&map);
+        if !is_admitted {
+            self.fail_within(100, node);
+            return;
         }
-        // An attempt for which its sender no longer waits. It is the only one, or a duplicate.
-        if self.is_unlucky() {
-            let late = Event::Write { replaces, map: Arc::clone(&map), from: None };
-            self.queue.push(self.now + self.rng.u64(..20_000), late);
-            if self.rng.bool() {
-                return self.fail(TIMEOUT, node);
+
+        // An attempt may arrive up to 20 s late, when its sender no longer waits for it. The late attempt is either the
+        // only one, or a duplicate of the attempt below.
+        if self.draw_network_fault() {
+            let arrives_at = self.now + self.rng.u64(..20_000);
+            self.queue.push(arrives_at, Event::Write { replaces, map: Arc::clone(&map), sender: None });
+
+            let is_only_attempt = self.rng.bool();
+            if is_only_attempt {
+                self.fail_within(TIMEOUT, node);
+                return;
             }
         }
-        if self.now < self.nodes[node].cut_until || self.is_unlucky() {
-            return self.fail(TIMEOUT, node);
+
+        let is_lost = self.now < self.nodes[node].partitioned_until || self.draw_network_fault();
+        if is_lost {
+            self.fail_within(TIMEOUT, node);
+            return;
         }
-        let (longest, from) = (self.longest_delay(), Some((node, self.nodes[node].epoch)));
-        self.queue.push(self.now + self.rng.u64(1..=longest), Event::Write { replaces, map, from });
+
+        let max_delay = self.draw_max_delay();
+        let arrives_at = self.now + self.rng.u64(1..=max_delay);
+        let sender = Some((node, self.nodes[node].epoch));
+        self.queue.push(arrives_at, Event::Write { replaces, map, sender });
     }
 
-    pub(super) fn apply(&mut self, replaces: u64, map: Arc<GroupMap>, from: Option<(usize, u64)>) {
-        let map = self.stored(map);
+    /// The table applies a write if the revision that it replaces is still stored (G1), and responds to its sender.
+    pub(super) fn apply_write(&mut self, replaces: u64, map: Arc<GroupMap>, sender: Option<(usize, u64)>) {
+        let map = self.map_to_store(map);
         if self.map().revision == replaces || on(Mutant::UnconditionalMapWrite) {
-            self.counts.late_writes += u64::from(from.is_none());
+            self.counts.late_writes += u64::from(sender.is_none());
             self.maps.push(Arc::clone(&map));
         }
-        if let Some((node, _)) = from.filter(|(node, epoch)| self.nodes[*node].epoch == *epoch) {
+
+        if let Some((node, epoch)) = sender
+            && self.nodes[node].epoch == epoch
+        {
+            // The write also counts as done if its duplicate has stored this very map.
             let stored = Arc::clone(self.map());
-            self.respond(
-                node,
-                if Arc::ptr_eq(&stored, &map) { Response::Done(stored) } else { Response::Refused(stored) },
-            );
+            let response = if Arc::ptr_eq(&stored, &map) { Response::Done(stored) } else { Response::Refused(stored) };
+            self.respond(node, response);
         }
     }
 }
