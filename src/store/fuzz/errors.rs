@@ -65,7 +65,7 @@ fn errors() {
         "TransactionConflictException",
         "Exception",
         "x-amzn-errortype: ",
-        "size",
+        "Item size",
         "null",
         "\\n",
         "\u{1f512}",
@@ -307,7 +307,7 @@ fn expected(code: &str, message: &str) -> ErrorKind {
         Some((kind, _)) => *kind,
         None if code == "ValidationException" => {
             let of_keys = ["does not match the schema", "Type mismatch for key", "Missing the key"];
-            let of_size = message.contains("size");
+            let of_size = message.contains("Item size");
             let incompatible = !of_size && of_keys.iter().any(|words| message.contains(words));
             if incompatible { ErrorKind::TableIncompatible } else { ErrorKind::InvalidInput }
         }
