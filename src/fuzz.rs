@@ -1,4 +1,4 @@
-//! The common part of all fuzz targets. The simulator's package includes this file by path.
+//! The common part of all fuzz targets. The command line includes this file by path.
 //!
 //! In `cargo test`, each target runs on every file of its corpus, and then on files with seeded random edits. In
 //! `.ci/fuzz`, libFuzzer changes the corpus, guided by coverage. All targets read text, so that a finding is readable.

@@ -261,7 +261,7 @@ impl ControlSender {
                 heartbeat.is_explicit = true;
             }
 
-            // The list is searched only when it would have to grow, which keeps the average cost of a request constant.
+            // The list is searched only when it would have to grow, so that most requests skip the search.
             let waiters = &mut heartbeat.waiters;
             if waiters.len() >= MAX_CLOSED_WAITERS && waiters.len() == waiters.capacity() {
                 closed_waiters.extend(waiters.extract_if(.., |waiter| waiter.is_closed()));
