@@ -114,10 +114,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Command::Schedule { days, from, threads } => simulate_schedules(days, from, threads),
-        Command::ScheduleOne { seed } => {
-            replay_schedule(seed);
-            ExitCode::SUCCESS
-        }
+        Command::ScheduleOne { seed } => replay_schedule(seed),
         Command::Shards { hours, from, threads } => {
             let result = shards::search(hours, from, threads);
             print_verdict(result.map_err(|(seed, broken)| format!("{broken}\nreplay: shards-one {seed}")))
@@ -325,13 +322,14 @@ fn simulate_schedules(days: u64, first_seed: u64, threads: usize) -> ExitCode {
     }
 }
 
-fn replay_schedule(seed: u64) {
+fn replay_schedule(seed: u64) -> ExitCode {
     let (result, log) = schedule::one(seed, true);
     println!("{}", log.join("\n"));
-    match result {
+    match &result {
         Ok(counts) => println!("{}", counts.text()),
         Err(broken) => println!("SEED={seed} breaks {broken}"),
     }
+    exit_code(result.is_ok())
 }
 
 /// Checks the model of shards within all its bounds. Returns the number of states as text, or the first violation.
