@@ -42,7 +42,7 @@ fn observed_history_determines_when_lock_is_free() {
         ("never read", vec![], 99, Verdict::Unknown),
         ("absent from the start", vec![(100, ReadResult::Absent)], 100, Verdict::Free { expected: None }),
         ("held", vec![(100, record("x"))], 101, held(100 + L)),
-        ("a nanosecond before the end of its lease", vec![(100, record("x"))], 99 + L, held(100 + L)),
+        ("a millisecond before the end of its lease", vec![(100, record("x"))], 99 + L, held(100 + L)),
         ("unchanged for its lease", vec![(100, record("x"))], 100 + L, free("x")),
         (
             "unchanged, read again: the wait goes on",

@@ -75,7 +75,7 @@ fn holder_phases_handle_every_input() {
             with(renewing(), &[Refused(H + 5, released("b"))]),
             Lost(Loss::ReleasedByAnother),
         ),
-        ("a nanosecond before the deadline", with(holding(), &[Expire(V - 1)]), Holding),
+        ("a millisecond before the deadline", with(holding(), &[Expire(V - 1)]), Holding),
         ("at the deadline", lost(), Lost(Loss::Deadline)),
         ("acknowledged after the deadline", with(renewing(), &[Applied(V)]), Lost(Loss::Deadline)),
         ("resigned", draining(), Draining),
