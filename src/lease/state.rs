@@ -59,7 +59,7 @@ pub(crate) struct LeaseState {
     waiting: WakerSet,
     /// When the lease was handed out.
     since: Moment,
-    /// The fencing token. The names of these fields appear in the `Debug` output of public types.
+    /// The fencing token. The field keeps its short name, because the `Debug` output of public types shows it.
     token: u64,
 }
 

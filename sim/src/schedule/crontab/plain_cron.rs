@@ -23,8 +23,8 @@ pub(super) enum Reason {
 pub(super) struct PlainCron(BTreeMap<String, BTreeMap<i64, Reason>>);
 
 impl PlainCron {
-    /// Allows the occurrences of this second. `unled_jobs` are the jobs of the last leader that no leader can start
-    /// now.
+    /// Allows the occurrences of this second. `unled_jobs` are the last leader's jobs while no leader can start runs.
+    /// A later leader may catch up with their occurrences.
     pub(super) fn on_second(&mut self, now: i64, file: &[Line], unled_jobs: &[&String]) {
         // The next second counts too, because a leader whose clock is a second ahead has already reached it.
         let can_be_due = |second: &i64| PERIODS.iter().any(|period| second.unsigned_abs().is_multiple_of(*period));

@@ -87,7 +87,7 @@ pub(super) struct Rules {
     next_heartbeat: Moment,
 }
 
-/// What follows from the history.
+/// The state that the rules expect of a holder, derived from the writes and responses so far.
 impl Rules {
     pub(super) fn new(claimed_version: Option<Version>, renewal: Renewal, now: Moment) -> Self {
         Self {
