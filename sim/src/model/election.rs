@@ -398,8 +398,14 @@ impl Model for Election {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties::all()
+        properties::all(has_at_most_one_valid_holder)
     }
+}
+
+fn has_at_most_one_valid_holder(model: &Election, state: &State) -> bool {
+    let nodes = state.nodes.iter().enumerate();
+    let valid_holders = nodes.filter(|(index, node)| node.is_valid(model.local_time(*index, state.now)));
+    valid_holders.count() <= 1
 }
 
 /// A copy of a state, which an action changes into the next state. `driver.rs` has the methods for the nodes, and

@@ -1,8 +1,7 @@
 //! The properties that must hold in every state, and the cases that some state must reach.
 
-use stateright::Property;
+use stateright::{Model, Property};
 
-use super::election::Election;
 use super::state::{Event, State, Violation};
 
 const EXCLUSION: &str = "I1: no acquisition is applied while the work of another may still run";
@@ -20,16 +19,17 @@ const LEFTOVER_CLAIM: &str = "R7: no claim can be applied after its refusal or i
 const REVIVAL: &str = "R8: a lease that is over is never revived";
 const HIDDEN_EXPIRY: &str = "R8: a lease that is given up after its deadline ends as a loss";
 
-pub(super) fn all() -> Vec<Property<Election>> {
-    let mut properties = invariants();
+/// The model passes in the one check that needs the nodes' clocks, which are not part of the state.
+pub(super) fn all<M: Model<State = State>>(has_at_most_one_valid_holder: fn(&M, &State) -> bool) -> Vec<Property<M>> {
+    let mut properties = invariants(has_at_most_one_valid_holder);
     properties.extend(reachable_cases());
     properties
 }
 
 /// Most invariants concern a transition, not a state. The transition checks them, and notes a [`Violation`] in the
 /// state that it leads to.
-fn invariants() -> Vec<Property<Election>> {
-    let always = Property::<Election>::always;
+fn invariants<M: Model<State = State>>(has_at_most_one_valid_holder: fn(&M, &State) -> bool) -> Vec<Property<M>> {
+    let always = Property::<M>::always;
     vec![
         always(EXCLUSION, |_, state| state.violation != Some(Violation::Overlap)),
         always(ONE_HOLDER, has_at_most_one_valid_holder),
@@ -48,15 +48,9 @@ fn invariants() -> Vec<Property<Election>> {
     ]
 }
 
-fn has_at_most_one_valid_holder(model: &Election, state: &State) -> bool {
-    let nodes = state.nodes.iter().enumerate();
-    let valid_holders = nodes.filter(|(index, node)| node.is_valid(model.local_time(*index, state.now)));
-    valid_holders.count() <= 1
-}
-
 /// Each test names the cases that its bounds must reach.
-fn reachable_cases() -> Vec<Property<Election>> {
-    let sometimes = Property::<Election>::sometimes;
+fn reachable_cases<M: Model<State = State>>() -> Vec<Property<M>> {
+    let sometimes = Property::<M>::sometimes;
     vec![
         sometimes("an expired lease is taken over", |_, state| state.shows(Event::TakenOver)),
         sometimes("a holder loses its lease by its own clock", |_, state| state.shows(Event::LostByDeadline)),

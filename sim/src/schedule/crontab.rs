@@ -22,7 +22,7 @@ use jiff::Timestamp;
 
 pub(super) use self::counts::CrontabCounts;
 use self::line::{END, Line, PERIODS, QUIET_FROM, Work, time};
-use self::oracle::Oracle;
+use self::oracle::{Oracle, Records};
 use crate::plan::{
     CatchUp, Control, Delivery, FailureReport, FailureTracker, JobState, JobTerm, Overlap, Policy, RemovedJobs,
     RenameSource, RequestKind, Retries, RunEnd, Timetable,
@@ -31,9 +31,6 @@ use crate::protocol::{ClockReading, TableTime};
 
 /// A leader that has not reached the table for this many seconds has lost its lease.
 const LEASE: i64 = 10;
-
-/// The version and the contents of the record under each job name.
-type Records = BTreeMap<String, (u64, JobState)>;
 
 /// A write to the record of a job.
 struct Write {

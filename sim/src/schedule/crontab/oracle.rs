@@ -10,7 +10,6 @@ use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
 
-use super::Records;
 use super::counts::CrontabCounts;
 use super::line::{END, Line, Work, time};
 use super::plain_cron::{PlainCron, Reason};
@@ -18,6 +17,9 @@ use crate::plan::{
     Control, EditedGroup, FailureCause, FailureReport, JobRename, JobState, Occurrence, OpenRun, PastRun, RunOutcome,
 };
 use crate::schedule::audit::owed_timetable;
+
+/// The version and the contents of the record under each job name.
+pub(super) type Records = BTreeMap<String, (u64, JobState)>;
 
 /// By how many seconds the time of a leader may be wrong.
 const SKEW: i64 = 3;
