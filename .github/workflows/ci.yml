@@ -38,8 +38,8 @@ jobs:
           - { group: lint, name: "lint and docs" }
           - { group: tests, name: "tests" }
           - { group: simulator, name: "simulator and mutants" }
-          - { group: integration, name: "conformance, interop, observability, rollout" }
-          - { group: command-line, name: "long tests, clients and pages" }
+          - { group: integration, name: "conformance, interop, observability, rollout, pages" }
+          - { group: command-line, name: "long tests and clients" }
           - { group: real-time, name: "drills, real time and chaos" }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -59,7 +59,7 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       # Ubuntu 24.04 restricts user namespaces. Chromium's sandbox and the tests as PID 1 need them.
       - name: Allow user namespaces
-        if: matrix.group == 'command-line' || matrix.group == 'real-time'
+        if: matrix.group == 'integration' || matrix.group == 'command-line' || matrix.group == 'real-time'
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: $GATE ${{ matrix.group }}
 
