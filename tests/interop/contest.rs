@@ -17,6 +17,10 @@ const LEASE: Duration = Duration::from_secs(2);
 const OUR_LEASE: Duration = Duration::from_secs(3);
 /// A client without a margin may report the end of its lock this much later than it has checked its clock.
 const REPORTING_DELAY: Duration = Duration::from_millis(50);
+/// If a contender has had fewer terms, the contest proves too little about it.
+const MIN_TERMS: usize = 3;
+/// How long the contest may go on for a contender that has had too few terms.
+const MAX_OVERTIME: Duration = Duration::from_secs(120);
 
 fn start_peer(world: &World, kind: &Kind, contender: usize) -> Peer {
     let text = if kind.writes_millis() { "java" } else { "go" };
@@ -40,11 +44,7 @@ pub(super) fn contest(kind: &Kind, time: Duration) {
     let start = instant();
     let mut next_kill = Duration::from_secs(3);
     while start.elapsed() < time {
-        for (contender, peer) in peers.iter().enumerate() {
-            while let Some(line) = peer.line(Duration::from_millis(1)) {
-                journal.line(contender, &line);
-            }
-        }
+        read_output(&mut journal, &peers);
         if start.elapsed() >= next_kill {
             next_kill = start.elapsed() + Duration::from_millis(rng.u64(2_000..6_000));
             let contender = rng.usize(0..CONTENDERS);
@@ -53,10 +53,32 @@ pub(super) fn contest(kind: &Kind, time: Duration) {
             peers[contender] = start_peer(&world, kind, contender);
         }
     }
+
+    // The lock is not fair, and a JVM that has just started loses most races. So the contest goes on without kills.
+    while !has_each_held_the_lock(&journal) && start.elapsed() < time + MAX_OVERTIME {
+        read_output(&mut journal, &peers);
+    }
+
     for (contender, peer) in peers.iter_mut().enumerate() {
         stop_peer(&mut journal, peer, contender);
     }
     judge(&journal, &names, kills, seed);
+}
+
+fn read_output(journal: &mut Journal, peers: &[Peer]) {
+    for (contender, peer) in peers.iter().enumerate() {
+        while let Some(line) = peer.line(Duration::from_millis(1)) {
+            journal.line(contender, &line);
+        }
+    }
+}
+
+fn count_terms(journal: &Journal, contender: usize) -> usize {
+    journal.beliefs.iter().filter(|belief| belief.holder == contender).count()
+}
+
+fn has_each_held_the_lock(journal: &Journal) -> bool {
+    (0..CONTENDERS).all(|contender| count_terms(journal, contender) >= MIN_TERMS)
 }
 
 fn stop_peer(journal: &mut Journal, peer: &mut Peer, contender: usize) {
@@ -68,12 +90,11 @@ fn stop_peer(journal: &mut Journal, peer: &mut Peer, contender: usize) {
 }
 
 fn judge(journal: &Journal, names: &[String], kills: u32, seed: u64) {
-    let terms = |contender: usize| journal.beliefs.iter().filter(|belief| belief.holder == contender).count();
     let violations = violations(&journal.beliefs);
     let tokens = || journal.beliefs.iter().filter_map(|belief| belief.token);
     println!(
         "contest of {names:?}, seed {seed}: terms {:?}, {kills} kills, {} violations, tokens {:?}..{:?}, {} accepted, {} refused by the fence, errors {:?}",
-        (0..CONTENDERS).map(terms).collect::<Vec<_>>(),
+        (0..CONTENDERS).map(|contender| count_terms(journal, contender)).collect::<Vec<_>>(),
         violations.len(),
         tokens().min(),
         tokens().max(),
@@ -81,7 +102,7 @@ fn judge(journal: &Journal, names: &[String], kills: u32, seed: u64) {
         journal.refused.len(),
         journal.errors
     );
-    assert!((0..CONTENDERS).all(|contender| terms(contender) > 2), "each contender must have held the lock");
+    assert!(has_each_held_the_lock(journal), "each contender must have held the lock");
     for violation in &violations {
         // A client without a margin reports its end slightly late. No other overlap is allowed.
         let is_late_report = matches!(violation, Violation::Overlap(overlap)
