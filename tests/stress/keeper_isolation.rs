@@ -233,6 +233,10 @@ fn resident() -> u64 {
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4 / 1_024
 }
 
+/// The keeper of a debug build can't renew all 150 leases at once. Its requests would time out, and the test would take
+/// minutes.
+const CONCURRENT_LOSSES: usize = 15;
+
 /// The end reason must be set before the token fires, so that work can read it.
 #[test]
 fn end_reason_is_set_before_cancellation() {
@@ -258,7 +262,7 @@ fn end_reason_is_set_before_cancellation() {
                 results.lock().unwrap().remove(0)
             })
         });
-        futures::future::join_all(losses).await
+        futures::stream::iter(losses).buffer_unordered(CONCURRENT_LOSSES).collect::<Vec<_>>().await
     });
     let results: Vec<_> = results.into_iter().map(Result::unwrap).collect();
     // The reason itself does not matter: on a slow machine the deadline may come first.
