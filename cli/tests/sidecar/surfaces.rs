@@ -164,7 +164,9 @@ impl Trial {
                 assert_eq!(server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", &fields).status, 303);
                 self.expect(words, || {
                     let page = server.get("/ui/election?name=e").body;
-                    page.split("id=\"request-").nth(1).unwrap().split("</p>").next().unwrap().to_owned()
+                    // A page without the notice is read again.
+                    let from_notice = page.split("id=\"request-").nth(1).unwrap_or_default();
+                    from_notice.split("</p>").next().unwrap().to_owned()
                 })
             }
             Surface::Top => {
