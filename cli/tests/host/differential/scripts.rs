@@ -56,6 +56,11 @@ impl Script {
     const fn with_both_guards(self) -> Self {
         Self { guards: &["", "--portable-guard"], ..self }
     }
+
+    /// `call` opens a terminal of its own, so one kind of caller is enough.
+    const fn losing_terminal(self, call: &'static str) -> Self {
+        self.called(call).only(&[ScriptWithoutTerminal]).with_both_guards()
+    }
 }
 
 /// Prints the blocked and the ignored signals up to 28. The C library keeps some higher ones for itself.
@@ -80,6 +85,17 @@ const UNDER_TIMEOUT: &str =
 /// Leaves a daemon that removes its lock file after SIGTERM, as `git gc` does.
 const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPID > pid; while :; do sleep 0.1; done) &
     until test -s pid; do sleep 0.1; done";
+/// Runs the job from a prompt in a terminal of its own, and closes that terminal. All processes inherit the lock of
+/// `flock`, so the comparison waits for their end.
+const CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
+    echo \$PPID > terminal; WRAP bash job; true'" /dev/null &> /dev/null &
+    until test -e ready; do sleep 0.1; done; kill -KILL $(cat terminal)"#;
+/// The same, but the shell gets SIGHUP first, as in an editor.
+const SIGNALS_THEN_CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
+    echo \$PPID > terminal; echo \$\$ > shell; WRAP bash job; true'" /dev/null &> /dev/null &
+    until test -e ready; do sleep 0.1; done; kill -HUP $(cat shell); kill -KILL $(cat terminal) 2> /dev/null; true"#;
+const IGNORES_SIGHUP: &str = "trap '' HUP; trap 'kill $!; echo stopped > work.out; exit' TERM
+    sleep 0.3; sleep 3 & echo > ready; wait; echo survived > work.out";
 
 pub(super) const SAME: &[Script] = &[
     // Status and streams.
@@ -240,6 +256,16 @@ pub(super) const DIFFERENT: &[Difference] = &[
         .with_options("--stop-timeout 100ms")
         .with_both_guards(),
         lock_shows: "begun.",
+    },
+    Difference {
+        listed_as: "A closed terminal stops the command",
+        script: job(IGNORES_SIGHUP, "survived").losing_terminal(CLOSES_TERMINAL),
+        lock_shows: "stopped",
+    },
+    Difference {
+        listed_as: "A closed terminal stops the command",
+        script: job(IGNORES_SIGHUP, "survived").losing_terminal(SIGNALS_THEN_CLOSES_TERMINAL),
+        lock_shows: "stopped",
     },
     Difference {
         listed_as: "SIGTERM reaches only the first process",
