@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::shards::{Shard, Shards};
-use dynamo_elector::{Elector, Embedded, LockClient};
+use dynamo_elector::{Elector, Embedded, EndReason, LockClient, ReleaseOutcome};
 use futures::FutureExt;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -13,7 +13,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::draw::draw;
 use super::elections_screen::ElectionsScreen;
-use crate::view::View;
+use crate::view::{Renewal, Term, View};
 
 const HOSTILE: &str = "a\u{1b}[2J\u{202e}b";
 
@@ -41,6 +41,10 @@ async fn view() -> (Arc<View>, Elector) {
 
 fn render(screen: &mut ElectionsScreen, width: u16, height: u16) -> String {
     screen.update();
+    render_without_update(screen, width, height)
+}
+
+fn render_without_update(screen: &mut ElectionsScreen, width: u16, height: u16) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(frame, screen)).unwrap();
     terminal.backend().to_string()
@@ -73,6 +77,44 @@ async fn leaders_are_shown_and_record_text_is_escaped_at_all_sizes() {
     // Tiny terminals must not cause a panic.
     for (width, height) in [(1, 1), (20, 3), (300, 2)] {
         render(&mut screen, width, height);
+    }
+}
+
+#[tokio::test]
+async fn chart_counts_lost_leases() {
+    let (view, _leader) = view().await;
+    let mut screen = ElectionsScreen::new(view);
+    screen.update();
+    let heartbeat = Renewal { at: tokio::time::Instant::now(), margin: 0.74, is_lost: false };
+    let loss = Renewal { margin: 0.0, is_lost: true, ..heartbeat };
+
+    for (renewals, summary) in [(vec![heartbeat], "lowest 74 %"), (vec![heartbeat, loss, loss, heartbeat], "2 lost")] {
+        screen.renewals = renewals;
+        let text = render_without_update(&mut screen, 120, 30);
+        assert!(text.contains(summary), "{text}");
+    }
+}
+
+/// A crashed leader may have worked for most of a lease after its last heartbeat.
+#[tokio::test]
+async fn last_heartbeat_is_not_shown_as_the_end_of_a_term() {
+    let (view, _leader) = view().await;
+    let mut screen = ElectionsScreen::new(view);
+    screen.update();
+    let crashed = Term {
+        began_ago: Duration::from_secs(50),
+        ended_ago: Some(Duration::from_secs(20)),
+        is_end_known: true,
+        release: Some(ReleaseOutcome::Expired),
+        ..Term::new("web-1", None, None)
+    };
+    let resigned =
+        Term { end_reason: Some(EndReason::Resigned), release: Some(ReleaseOutcome::Released), ..crashed.clone() };
+
+    for (term, end) in [(crashed, ", seen 20"), (resigned, ", until 20")] {
+        screen.terms = vec![term];
+        let text = render_without_update(&mut screen, 120, 30);
+        assert!(text.contains(end), "{text}");
     }
 }
 
@@ -143,7 +185,9 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     press(&mut screen, KeyCode::Char('r'));
     assert!(!render(&mut screen, 120, 30).contains("y/N"), "it is not paused");
     press(&mut screen, KeyCode::Char('p'));
-    assert!(render(&mut screen, 120, 30).contains("Pause jobs? y/N"));
+    let prompt = render(&mut screen, 120, 30);
+    assert!(prompt.contains("Pause jobs? y/N"), "{prompt}");
+    assert!(!prompt.contains("Runs are stopped"), "the election has no scheduled jobs: {prompt}");
     press(&mut screen, KeyCode::Esc);
     assert!(view.recent_requests("jobs").is_empty(), "it was cancelled");
 
@@ -182,6 +226,10 @@ async fn jobs_are_shown_triggered_and_paused() {
     };
 
     wait_for_text(screen, "2 jobs. Press Enter").await;
+    type_keys(screen, "p");
+    wait_for_text(screen, "Runs are stopped after the drain. Pause e? y/N").await;
+    type_keys(screen, "n");
+
     press(screen, KeyCode::Enter);
     // Decline to pause `archive`, move down to `bill`, and trigger it.
     type_keys(screen, "pnjty");

@@ -1,8 +1,9 @@
 //! Pages as a browser gets them, and requests that another page could make it send.
 
 use std::process::Stdio;
+use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Response, Running, Server, Serving, wait_for};
+use dynamo_elector_rig::cli::{Place, Response, Running, Server, Serving, wait_for, wait_until};
 
 const HOSTILE: &str = "<script>alert(1)</script>\"'&";
 
@@ -214,6 +215,39 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     page_with(&server, group, "3 shards on 0 members, 3 shards paused");
     assert_eq!(send("resume").status, 303);
     page_with(&server, group, "3 shards unowned");
+}
+
+#[test]
+fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
+    let place = Place::new();
+    place.write("token", "secret");
+    place.write("crontab", "#: name=bill\n@every 1s echo ran >> runs\n");
+    let _cron = place.logged(place.command("cron --name nightly crontab"));
+    let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], "echo started >> log; sleep 1000");
+    place.wait_for_line("runs", "ran");
+    place.wait_for_line("log", "started");
+    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
+
+    let outcome = "Done: paused";
+    for (page, form, subject, resume) in [
+        ("job", "operate-job", "name=nightly&job=bill", "jobs nightly resume bill"),
+        ("shard", "operate-shards", "name=e&shard=0", "shards e resume 0"),
+    ] {
+        let page = format!("/ui/{page}?{subject}");
+        page_with(&server, &page, "do=pause");
+        let fields = format!("do=pause&{subject}&by=alice&token=secret");
+        let response = server.post_form(&format!("/ui/{form}"), "Sec-Fetch-Site: same-origin\r\n", &fields);
+        assert_eq!(response.status, 303, "{}", response.body);
+        page_with(&server, &page, outcome);
+
+        // By then the page shows a read from after the pause, which could outdate the outcome.
+        std::thread::sleep(Duration::from_secs(2));
+        let later = server.get(&page).body;
+        assert!(later.contains(outcome), "{later}");
+
+        place.run(resume).ok();
+        wait_until("a page without the outcome", || !server.get(&page).body.contains(outcome));
+    }
 }
 
 #[test]
