@@ -159,9 +159,8 @@ impl TrackedElection {
             return None;
         }
 
-        // The reads back off as the doubt lasts.
         match tracker.in_doubt_for() {
-            Some(time) if tracker.has_contact() => Some(time.clamp(WATCH_POLL_PERIOD, MAX_RECORD_AGE)),
+            Some(time) if tracker.has_contact() => Some(max_read_age_after(time)),
             _ => Some(MAX_RECORD_AGE),
         }
     }
@@ -217,5 +216,32 @@ impl TrackedElection {
 
     pub(super) fn history(&self) -> MutexGuard<'_, ObservedHistory> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How old the last read may be once a doubt has lasted for `doubt`. The reads back off, each at twice the doubt's age
+/// at the previous read. The whole age would be too long, because a read is always younger than the doubt that caused it.
+fn max_read_age_after(doubt: Duration) -> Duration {
+    (doubt / 2).clamp(WATCH_POLL_PERIOD, MAX_RECORD_AGE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first read can come too early to prove an expiry. `watch` reports an unknown leader after a second.
+    #[test]
+    fn reads_in_doubt_are_repeated_soon_and_then_back_off() {
+        for first_read in (1..=250).map(Duration::from_millis) {
+            let mut reads = vec![first_read];
+            for doubt in (251..=20_000).map(Duration::from_millis) {
+                if doubt >= reads[reads.len() - 1] + max_read_age_after(doubt) {
+                    reads.push(doubt);
+                }
+            }
+
+            assert!(reads[1] <= Duration::from_millis(500), "{reads:?}");
+            assert!(reads.len() <= 13, "{reads:?}");
+        }
     }
 }
