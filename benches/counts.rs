@@ -75,7 +75,8 @@ fn reads_by_the_sdk_alone(all: OneThread) -> OneThread {
 
 fn held_and_checked() -> (Runtime, Lock) {
     let (runtime, lock) = held();
-    assert!(lock.is_valid() && lock.ensure(Duration::from_secs(1)).is_ok());
+    assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
+    lock.ensure(Duration::from_secs(1)).unwrap();
     (runtime, lock)
 }
 

@@ -63,6 +63,7 @@ mod tests {
             assert_eq!(catch_panic_message(|| std::panic::panic_any(Bomb(depth))), Err("no message".to_owned()));
         }
         assert_eq!(catch_panic_message(|| panic!("no thread {}", 7)), Err::<(), _>("no thread 7".to_owned()));
-        assert!(catch_panic(|| {}) && !catch_panic(|| panic!("static")));
+        assert!(catch_panic(|| {}));
+        assert!(!catch_panic(|| panic!("static")));
     }
 }

@@ -58,6 +58,8 @@ mod tests {
     fn no_invariant_breaks_in_groups_under_faults() {
         let counts = super::search(50, 0, crate::simulator::threads()).unwrap();
         println!("{counts}");
-        assert!(counts.evictions > 300 && counts.late_writes > 10 && counts.starts > 10_000);
+        assert!(counts.evictions > 300, "{} evictions", counts.evictions);
+        assert!(counts.late_writes > 10, "{} late writes", counts.late_writes);
+        assert!(counts.starts > 10_000, "{} starts", counts.starts);
     }
 }

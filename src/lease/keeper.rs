@@ -441,7 +441,8 @@ mod tests {
             assert_eq!(locks.request(request).await.unwrap_err().kind(), ErrorKind::Unavailable);
             assert_eq!(*observer.events.lock().unwrap(), ["store_answered", "task_failed"]);
         }
-        assert!(locks.is_alive() && locks.acquire("job").await.is_ok());
+        assert!(locks.is_alive());
+        drop(locks.acquire("job").await.unwrap());
         locks.fail_keeper();
         assert_eq!(locks.acquire("job").await.unwrap_err().kind(), ErrorKind::KeeperFailed);
     }

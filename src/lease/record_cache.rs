@@ -269,7 +269,8 @@ mod tests {
         all.insert(Key::new("followed"), cached(0, 1));
         evict(&mut all, now);
         assert!(all.contains_key(&Key::new("followed")), "a followed record is never evicted");
-        assert!(all.contains_key(&Key::new("k100")) && !all.contains_key(&Key::new("k1")));
+        assert!(all.contains_key(&Key::new("k100")), "{:?}", all.keys());
+        assert!(!all.contains_key(&Key::new("k1")), "{:?}", all.keys());
         assert_eq!(all.len(), 51);
         let mut busy: Records = (0..10_u64).map(|n| (Key::new(format!("k{n}")), cached(n, 1))).collect();
         evict(&mut busy, now);

@@ -641,7 +641,8 @@ mod tests {
     fn resigned_lease_is_cancelled_but_still_valid() {
         let state = state(60_000);
         state.end(EndReason::Resigned, || {});
-        assert!(state.is_valid() && state.is_cancelled());
+        assert!(state.is_valid(), "{state:?}");
+        assert!(state.is_cancelled(), "{state:?}");
         state.end(EndReason::Deadline, || {});
         assert!(!state.is_valid());
         assert_eq!(state.reason(), Some(EndReason::Resigned));

@@ -164,14 +164,17 @@ mod tests {
         let table_state = TableState::default();
         let failed = |kind| Err(Error::new(kind, "injected"));
         assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::NoResponse);
-        assert!(!table_state.was_checked() && table_state.obstacle().is_none());
+        assert!(!table_state.was_checked());
+        assert!(table_state.obstacle().is_none(), "{:?}", table_state.obstacle());
         assert_eq!(table_state.note(&Ok(())), TableCheck::Compatible);
         assert_eq!(table_state.note(&failed(ErrorKind::AccessDenied)), TableCheck::Denied);
-        assert!(table_state.was_checked() && table_state.obstacle().is_none());
+        assert!(table_state.was_checked());
+        assert!(table_state.obstacle().is_none(), "{:?}", table_state.obstacle());
         assert_eq!(table_state.note(&failed(ErrorKind::TableIncompatible)), TableCheck::Incompatible);
         assert_eq!(table_state.note(&failed(ErrorKind::Unavailable)), TableCheck::NoResponse);
         assert!(!table_state.was_checked() && table_state.obstacle().is_some(), "an outage changes nothing");
         assert_eq!(table_state.note(&Ok(())), TableCheck::Compatible);
-        assert!(table_state.was_checked() && table_state.obstacle().is_none());
+        assert!(table_state.was_checked());
+        assert!(table_state.obstacle().is_none(), "{:?}", table_state.obstacle());
     }
 }

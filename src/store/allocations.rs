@@ -59,6 +59,7 @@ fn renewal_request_stays_within_allocation_budget() {
         ))
     });
     println!("expression {expression:?}\nwhole {whole:?}");
-    assert!(request.is_some() && whole.count_total > 0);
+    assert!(request.is_some());
+    assert_ne!(whole.count_total, 0);
     assert!(whole.count_total <= MAX_ALLOCATIONS, "{} allocations", whole.count_total);
 }

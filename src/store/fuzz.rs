@@ -283,7 +283,8 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     let item = apply(item, &Expression::force_release(&record.observed().version, new_version));
     let released = decoded(&item, "a released record is readable");
     check_decoded(&item, &released);
-    assert!(released.is_released() && released.writer() == record.writer());
+    assert!(released.is_released(), "{released:?}");
+    assert_eq!(released.writer(), record.writer());
     assert_eq!((released.lease(), released.owner(), released.data()), (record.lease(), record.owner(), record.data()));
     assert_eq!(
         (released.attributes(), released.observed().fencing_token),
@@ -296,7 +297,9 @@ fn check_operator_writes(item: &Item, record: &LockRecord) {
     );
     let retired = decoded(&item, "a retired record is readable");
     check_decoded(&item, &retired);
-    assert!(retired.is_released() && retired.attributes().is_empty() && retired.data().is_none());
+    assert!(retired.is_released(), "{retired:?}");
+    assert!(retired.attributes().is_empty(), "{:?}", retired.attributes());
+    assert_eq!(retired.data(), None);
     assert_eq!(
         retired.observed().fencing_token,
         record.observed().fencing_token,
@@ -312,7 +315,8 @@ fn check_repair(item: &Item) {
         let repaired = apply(item, &Expression::repair(&repair, &Version::new("repaired"), "key"));
         let now = decoded(&repaired, "a repaired record is readable");
         check_decoded(&repaired, &now);
-        assert!(now.is_released() && now.writer() == Writer::Ours);
+        assert!(now.is_released(), "{now:?}");
+        assert_eq!(now.writer(), Writer::Ours);
         assert!(now.fencing_token().unwrap_or(0) >= floor);
     }
 }

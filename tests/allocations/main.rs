@@ -32,7 +32,9 @@ fn validity_check_does_not_allocate() {
     let (view, second) = (leadership.view(), Duration::from_secs(1));
     let counted = runtime.block_on(async {
         measure(|| {
-            assert!(leadership.is_valid() && view.is_valid() && lock.is_valid());
+            assert!(leadership.is_valid(), "the lease has ended: {:?}", leadership.end_reason());
+            assert!(view.is_valid(), "the lease has ended: {:?}", view.end_reason());
+            assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
             leadership.ensure(second).unwrap();
             lock.ensure(second).unwrap();
         })
@@ -61,7 +63,10 @@ fn held_lock_uses_bounded_memory() {
     });
     // Validity is checked in simulated time, however much real time has passed.
     let _simulated = runtime.enter();
-    assert!(first.is_valid() && held.iter().all(|lock| lock.is_valid()));
+    assert!(first.is_valid(), "the lease has ended: {:?}", first.end_reason());
+    for lock in &held {
+        assert!(lock.is_valid(), "{lock:?} has ended: {:?}", lock.end_reason());
+    }
     let each = u64::try_from(counted.bytes_current).unwrap() / LOCKS;
     println!("{each} bytes for each of {LOCKS} locks, in {} pieces", counted.count_current / 1_000);
     // Two fifths belong to the task of the lock, one fifth to its queue, and the rest to the data shared by handles and

@@ -112,7 +112,8 @@ async fn waiter_of_a_long_hold_pays_less_than_the_java_client() {
     };
     let (_, (early, late)) = tokio::join!(turn(&all[0], 311_000), count);
     println!("{early} reads in the first minute, then {late} in 100 heartbeats");
-    assert!(early <= 150 && (250..=420).contains(&late));
+    assert!(early <= 150, "{early} reads in the first minute");
+    assert!((250..=420).contains(&late), "{late} reads in 100 heartbeats");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,7 +128,8 @@ async fn many_waiting_keys_share_the_early_reads() {
     join_all(keys().map(|key| all[0].acquire(key).wait_up_to(millis(3_000)).into_future())).await;
     let (reads, writes) = requests(&all);
     println!("{count} keys: {reads} reads in 3 s");
-    assert!((2 * count..=3 * (count + 500)).contains(&reads) && writes == 0);
+    assert!((2 * count..=3 * (count + 500)).contains(&reads), "{reads} reads of {count} keys");
+    assert_eq!(writes, 0);
 }
 
 /// Deleted records have no tokens, which show other waiters that the lock has changed hands.

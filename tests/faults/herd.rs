@@ -181,7 +181,8 @@ async fn dns_failure_does_not_increase_request_rate() {
     let (requests, writes) = fleet.traffic.during(back, 10 * poll);
     // One read per poll, and sometimes a few to find the heartbeats.
     assert!(requests <= 3 * (10 + 8) && writes <= 2 * 3, "{requests} requests, {writes} writes");
-    assert!(
-        fleet.followers.iter().all(|follower| follower.status().latest().last_error.is_none()) && fleet.leaders() == 1
-    );
+    for follower in &fleet.followers {
+        assert_eq!(follower.status().latest().last_error, None);
+    }
+    assert_eq!(fleet.leaders(), 1);
 }

@@ -109,7 +109,9 @@ async fn late_heartbeats_do_not_disturb_next_holder() {
     assert!(!lock.is_valid());
     for _ in 0..600 {
         sleep(100).await;
-        assert!(next.is_valid() && !next.is_at_risk() && !lock.is_valid());
+        assert!(next.is_valid(), "the lease has ended: {:?}", next.end_reason());
+        assert!(!next.is_at_risk(), "{next:?}");
+        assert!(!lock.is_valid(), "{lock:?}");
     }
     assert_eq!(next.end_reason(), None);
 }
@@ -207,7 +209,8 @@ async fn hanging_reads_do_not_delay_holders_read() {
     });
     let readers = readers(&locks, "other", 800);
     sleep(30_000).await;
-    assert!(lock.is_valid() && !lock.is_at_risk());
+    assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
+    assert!(!lock.is_at_risk(), "{lock:?}");
     let (Some(refused_at), Some(read_at)) = *times.lock().unwrap() else { panic!("the holder must read the record") };
     println!("the holder read {:?} after the last refusal", read_at.duration_since(refused_at));
     assert!(read_at.duration_since(refused_at) < millis(400), "{:?}", read_at.duration_since(refused_at));

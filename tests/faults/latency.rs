@@ -336,6 +336,7 @@ async fn steadily_slow_store_is_not_flooded() {
         sleep(60_000).await;
         let writes = locks.faults.calls().len() - from;
         println!("{lost} of 11 requests lost: {writes} writes in 60 heartbeats");
-        assert!(lock.is_valid() && writes <= 60 * limit);
+        assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
+        assert!(writes <= 60 * limit, "{writes} writes in 60 heartbeats, at most {limit} in each");
     }
 }

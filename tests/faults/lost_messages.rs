@@ -74,7 +74,9 @@ async fn election_claim_with_lost_responses_is_adopted() {
         assert!(took <= millis(u64::from(lost) * 1_500 + 100), "{lost} lost: {took:?}");
         let two = Replica::start(&engine, 2).await;
         sleep(30_000).await;
-        assert!(one.leads() && one.token() == Some(1) && !two.leads());
+        assert!(one.leads());
+        assert_eq!(one.token(), Some(1));
+        assert!(!two.leads());
     }
 }
 
@@ -120,7 +122,8 @@ async fn duplicated_old_renewal_changes_nothing() {
     pair.two.wait_until_leading(2_000).await;
     let (epoch, start) = (pair.two.elector.status().latest().epoch, Instant::now());
     while start.elapsed() < millis(30_000) {
-        assert!(pair.two.leads() && pair.two.token() == Some(2));
+        assert!(pair.two.leads());
+        assert_eq!(pair.two.token(), Some(2));
         assert_eq!(stored(&pair, "ownerName").await, Some(text("node-2")));
         sleep(20).await;
     }

@@ -95,7 +95,8 @@ impl Pair {
         let two = Replica::with(&engine, 2, second).await;
         within(5_000, two.elector.wait_for_leader()).await.unwrap();
         sleep(3_000).await;
-        assert!(one.leads() && !two.leads());
+        assert!(one.leads());
+        assert!(!two.leads());
         Self { engine, one, two, metrics, _recording: recording }
     }
 

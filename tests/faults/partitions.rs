@@ -86,7 +86,8 @@ async fn full_partition_leaves_no_leader_until_recovery() {
     pair.one.faults.set(|_| Fault::LoseResponse);
     pair.two.faults.set(|_| Fault::LoseRequest);
     let (stopped, took_over) = pair.watch(3 * LEASE).await;
-    assert!(stopped.is_some() && took_over.is_none());
+    assert!(stopped.is_some());
+    assert_eq!(took_over, None);
     pair.one.faults.set(|_| Fault::Deliver);
     pair.two.faults.set(|_| Fault::Deliver);
     let back = Instant::now();
@@ -96,5 +97,6 @@ async fn full_partition_leaves_no_leader_until_recovery() {
     }
     let terms = pair.one.token().max(pair.two.token());
     sleep(30_000).await;
-    assert!(pair.one.leads() != pair.two.leads() && pair.one.token().max(pair.two.token()) == terms);
+    assert_ne!(pair.one.leads(), pair.two.leads(), "exactly one replica must lead");
+    assert_eq!(pair.one.token().max(pair.two.token()), terms);
 }

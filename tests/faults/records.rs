@@ -31,7 +31,7 @@ async fn wait_for_next_leader(pair: &Pair, bound: u64) -> Option<std::time::Dura
         start.elapsed()
     );
     while start.elapsed() <= millis(bound) {
-        assert!(!(pair.one.leads() && pair.two.leads()));
+        assert!(!(pair.one.leads() && pair.two.leads()), "both replicas lead after {:?}", start.elapsed());
         if pair.one.leads() || pair.two.leads() {
             return Some(start.elapsed());
         }
@@ -82,7 +82,8 @@ async fn forged_record_blocks_elections_without_fence_record() {
     assert_eq!(pair.one.last_end(), Some(EndReason::TakenOver));
     for replica in [&pair.one, &pair.two] {
         assert_eq!(replica.last_error(), Some(ErrorKind::FencingUnavailable));
-        assert!(replica.elector.health().is_live && !replica.elector.health().is_ready);
+        assert!(replica.elector.health().is_live, "{:?}", replica.elector.health());
+        assert!(!replica.elector.health().is_ready, "{:?}", replica.elector.health());
     }
     assert!(pair.metric("leader_election_store_failures_total{kind=fencing_unavailable,name=e}").await >= 1.0);
 }
@@ -147,7 +148,8 @@ async fn restored_backup_record_ends_term_and_tokens_increase() {
     );
     assert_eq!(pair.one.token().max(pair.two.token()), Some(5), "above all previous tokens");
     assert!(pair.metric("leader_election_token_regressions_total{name=e}").await >= 1.0);
-    assert!(other.last_error().is_none() && leader.last_error().is_none());
+    assert_eq!(other.last_error(), None);
+    assert_eq!(leader.last_error(), None);
 }
 
 /// Another item replaces the leader's record completely.
@@ -159,7 +161,8 @@ async fn record_damaged_under_leader_is_reported_and_preserved() {
     assert_eq!(pair.one.last_end(), Some(EndReason::RecordGone));
     for replica in [&pair.one, &pair.two] {
         assert_eq!(replica.last_error(), Some(ErrorKind::MalformedRecord));
-        assert!(replica.elector.health().is_live && !replica.elector.health().is_ready);
+        assert!(replica.elector.health().is_live, "{:?}", replica.elector.health());
+        assert!(!replica.elector.health().is_ready, "{:?}", replica.elector.health());
     }
     assert_eq!(raw(&pair.engine, "e").await.unwrap().get("note"), Some(&text("do not touch")));
 }

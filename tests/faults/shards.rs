@@ -55,12 +55,15 @@ fn join_leave_and_crashes_meet_their_targets() {
             let begin = fleet.measure();
             members.extend(fleet.members::<1>(count).await);
             let join = cost(&fleet, count, "join", begin).await;
-            assert!(join.moves <= shards.div_ceil(11) && join.took <= millis(15_000) && join.gap <= millis(500));
+            assert!(join.moves <= shards.div_ceil(11), "{shards} shards: {join:?}");
+            assert!(join.took <= millis(15_000), "{join:?}");
+            assert!(join.gap <= millis(500), "{join:?}");
 
             let (begin, owned) = (fleet.measure(), members[3].shards().status().running.len());
             members.remove(3).leave().await.unwrap();
             let leave = cost(&fleet, count, "leave", begin).await;
-            assert!(leave.moves == owned && leave.gap <= millis(500));
+            assert_eq!(leave.moves, owned);
+            assert!(leave.gap <= millis(500), "{leave:?}");
 
             // Just after a heartbeat, which is the worst moment.
             let left = || members[5].locks().held()[0].remaining;
@@ -68,7 +71,8 @@ fn join_leave_and_crashes_meet_their_targets() {
             let (begin, owned) = (fleet.measure(), members[5].shards().status().running.len());
             members.remove(5).crash().await;
             let crash = cost(&fleet, count, "crash", begin).await;
-            assert!(crash.moves == owned && crash.took <= millis(14_000));
+            assert_eq!(crash.moves, owned);
+            assert!(crash.took <= millis(14_000), "{crash:?}");
 
             // Neighbours, so that the watchers of some die with them.
             members.extend(fleet.members::<1>(count).await);

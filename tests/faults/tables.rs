@@ -27,7 +27,9 @@ async fn assert_no_leader(pair: &Pair, kind: ErrorKind) {
     let from = (pair.one.faults.calls().len(), pair.two.faults.calls().len());
     sleep(600_000).await;
     for (replica, from) in [(&pair.one, from.0), (&pair.two, from.1)] {
-        assert!(!replica.leads() && replica.elector.health().is_live && !replica.elector.health().is_ready);
+        assert!(!replica.leads());
+        assert!(replica.elector.health().is_live, "{:?}", replica.elector.health());
+        assert!(!replica.elector.health().is_ready, "{:?}", replica.elector.health());
         assert_eq!(replica.last_error(), Some(kind));
         // A claim, its release, which is retried for a lease, and another claim: two or three requests a second.
         let requests = replica.faults.calls().len() - from;
@@ -48,7 +50,8 @@ async fn assert_one_leader(pair: &Pair, bound: u64) {
     sleep(30_000).await;
     assert!(pair.one.leads() != pair.two.leads());
     assert_eq!(pair.one.token().max(pair.two.token()), Some(2), "the client remembers the previous token");
-    assert!(pair.one.last_error().is_none() && pair.two.last_error().is_none());
+    assert_eq!(pair.one.last_error(), None);
+    assert_eq!(pair.two.last_error(), None);
 }
 
 /// The table of a leader is deleted, and recreated much later without its records.

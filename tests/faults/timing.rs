@@ -39,14 +39,16 @@ async fn suspend_during_heartbeat_reduces_remaining_validity() {
             let (stopped, took_over) = pair.watch(20_000).await;
             let stopped = stopped.unwrap();
             assert!(stopped <= left + millis(12) && stopped + millis(12) >= left, "{stopped:?}, {left:?} were left");
-            assert!(took_over.is_some() && pair.one.last_end() == Some(EndReason::Deadline));
+            assert!(took_over.is_some());
+            assert_eq!(pair.one.last_end(), Some(EndReason::Deadline));
         } else {
             // R8: the deadline of the previous heartbeat had passed by then, so this response cannot extend it.
             assert!(!leads, "{pause} ms: a late response must not revive a leadership");
             sleep(1_000).await;
             assert_eq!(pair.one.last_end(), Some(EndReason::Deadline));
             pair.two.wait_until_leading(LEASE + POLL).await;
-            assert!(pair.two.token() == Some(2) && !pair.one.leads());
+            assert_eq!(pair.two.token(), Some(2));
+            assert!(!pair.one.leads());
         }
         pair.close().await;
     }
@@ -66,7 +68,9 @@ async fn same_owner_name_does_not_allow_takeover() {
     let died = Instant::now();
     let restarted = Replica::with(&pair.engine, 3, same_owner).await;
     while !pair.two.leads() && !restarted.leads() {
-        assert!(!(pair.one.leads() && died.elapsed() > millis(VALIDITY)));
+        if pair.one.leads() {
+            assert!(died.elapsed() <= millis(VALIDITY), "the first replica still leads after {:?}", died.elapsed());
+        }
         sleep(5).await;
     }
     let failover = died.elapsed();

@@ -165,7 +165,8 @@ fn concurrent_status_reads_do_not_delay_heartbeats() {
     let elector = busy.elector.clone();
     let runs = run_in_threads(100, time(), move || {
         let status = elector.status();
-        assert!(status.latest().is_leader() && elector.health().is_live);
+        assert!(status.latest().is_leader(), "{:?}", status.latest());
+        assert!(elector.health().is_live, "{:?}", elector.health());
         assert!(futures::FutureExt::now_or_never(elector.transitions().next()).is_none());
         drop(elector.leadership().unwrap());
     });
@@ -184,7 +185,8 @@ fn advertising_in_a_loop_does_not_end_leadership() {
     let runs = run_in_threads(4, time(), move || {
         shared.advertise(format!("{}", count.fetch_add(1, Ordering::Relaxed))).unwrap();
     });
-    assert!(leadership.is_valid() && leadership.end_reason().is_none());
+    assert!(leadership.is_valid(), "the lease has ended: {:?}", leadership.end_reason());
+    assert_eq!(leadership.end_reason(), None);
     let writes = leader.sent.load(Ordering::SeqCst) - writes;
     let max_writes = 3 + 5 * time().as_millis() / TIMING().heartbeat().as_millis();
     println!("{runs} calls, {writes} writes");

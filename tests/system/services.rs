@@ -270,7 +270,8 @@ async fn works_under_guards() {
     let (lock, leadership) = (locks.acquire("job").await.unwrap(), elector.campaign().await.unwrap());
     println!("working");
     let ended = tokio::join!(lock.guard(work(|| lock.is_valid())), leadership.guard(work(|| leadership.is_valid())));
-    assert!(ended.0.is_err() && ended.1.is_err());
+    assert!(ended.0.is_err(), "the guard of the lock returned {:?}", ended.0);
+    assert!(ended.1.is_err(), "the guard of the leadership returned {:?}", ended.1);
     println!("both guards have failed");
 }
 
@@ -330,7 +331,8 @@ async fn leaves_nothing(endpoint: &str, network: &str) {
             .unwrap();
         running.elector().wait_for_leadership().await.unwrap();
         assert_eq!(threads(), 2, "the keeper and the telemetry thread");
-        assert!(sockets() > connections && tasks() > idle);
+        assert!(sockets() > connections, "{} sockets, {connections} before", sockets());
+        assert!(tasks() > idle, "{} tasks, {idle} before", tasks());
         println!("leading");
         if network == "down" {
             tokio::time::sleep(Duration::from_millis(500)).await;

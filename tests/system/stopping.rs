@@ -86,7 +86,8 @@ async fn use_leadership_at_once(rounds: u32) {
         let elector = elector.start().unwrap().into_elector();
         elector.wait_for_leadership().await.unwrap();
         let leadership = elector.leadership().unwrap_or_else(|| panic!("round {round}: no leadership"));
-        assert!(leadership.is_valid() && leadership.fencing_token() == 1);
+        assert!(leadership.is_valid(), "the lease has ended: {:?}", leadership.end_reason());
+        assert_eq!(leadership.fencing_token(), 1);
         drop(leadership);
         if round % 2 == 0 {
             assert_eq!(elector.hand_off().await, Some(ReleaseOutcome::Released), "round {round}");

@@ -175,6 +175,7 @@ fn work_resumes_in_place_after_a_shared_outage() {
     wait_for_work(&place, &files);
     println!("work resumed after {:.1?}", back.elapsed());
     for (before, after) in before.iter().zip(starts()) {
-        assert!(after.len() > before.len() && after[before.len()..].iter().all(|who| Some(who) == before.last()));
+        assert!(after.len() > before.len(), "{before:?}, then {after:?}");
+        assert!(after[before.len()..].iter().all(|who| Some(who) == before.last()), "{before:?}, then {after:?}");
     }
 }

@@ -119,7 +119,8 @@ fn policies_are_those_of_iam() {
         }
     }
     assert_eq!(resources.values().filter(|resource| resource["Type"] == "AWS::IAM::ManagedPolicy").count(), number);
-    assert!(terraform.contains(&format!("\"{TABLE}\"")) && terraform.contains("${path.module}/../../iam"));
+    assert!(terraform.contains(&format!("\"{TABLE}\"")), "{terraform}");
+    assert!(terraform.contains("${path.module}/../../iam"), "{terraform}");
 }
 
 /// CloudFormation has refused a colon without quotes inside of brackets or braces, which YAML 1.1 does not allow.
@@ -165,5 +166,6 @@ async fn table_is_as_the_program_creates_it() {
     ] {
         assert!(terraform.contains(setting), "{setting}");
     }
-    assert!(!terraform.contains("range_key") && !terraform.contains("ttl {"));
+    assert!(!terraform.contains("range_key"), "{terraform}");
+    assert!(!terraform.contains("ttl {"), "{terraform}");
 }

@@ -126,7 +126,9 @@ impl Drop for Machine {
         // It closes the keeper's input first.
         _ = self.keeper.wait();
         if !std::thread::panicking() {
-            assert!(!self.cgroup.exists() && !Path::new("/proc").join(&self.init).join("ns/net").exists());
+            assert!(!self.cgroup.exists(), "{:?} remains", self.cgroup);
+            let network = Path::new("/proc").join(&self.init).join("ns/net");
+            assert!(!network.exists(), "{network:?} remains");
             assert_eq!(state_of_host(), self.host);
         }
     }

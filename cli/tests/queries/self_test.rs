@@ -37,7 +37,10 @@ fn self_test_passes_as_a_candidate_and_changes_no_election() {
     let calls = aws.calls();
     let writes = calls.iter().filter(|call| call.action == "UpdateItem");
     let mut real = writes.filter(|call| !call.key().unwrap().starts_with("billing#self-test")).peekable();
-    assert!(real.peek().is_some() && real.all(|call| call.body["UpdateExpression"] == "REMOVE doctorProbe"));
+    assert!(real.peek().is_some(), "no write outside the self-test: {calls:?}");
+    for call in real {
+        assert_eq!(call.body["UpdateExpression"], "REMOVE doctorProbe");
+    }
     assert!(done.stdout.contains("not granted: scheduler, which `cron` needs"), "{done:?}");
     assert_eq!(aws.table.run("status billing --json").json()["state"], "absent");
 }

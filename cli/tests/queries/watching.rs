@@ -62,7 +62,9 @@ fn watch_says_why_a_term_has_ended() {
     let table = Place::with_table();
     let first = table.lead("billing", "web-1");
     let (watch, json) = (Watch::start(&table, "billing"), Watch::start(&table, "billing --json"));
-    assert!(watch.line().contains("web-1 leads") && json.change().1 == "web-1");
+    let line = watch.line();
+    assert!(line.contains("web-1 leads"), "{line}");
+    assert_eq!(json.change().1, "web-1");
     first.signal(Signal::TERM);
     assert!(watch.line().ends_with("no process leads (web-1: shut down)"));
     let previous = json!({ "owner": "web-1", "fencing_token": 1, "end_reason": "shut_down", "is_released": true });

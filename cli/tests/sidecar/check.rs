@@ -36,13 +36,8 @@ fn lead_moves_from_a_dead_program_to_a_healthy_one() {
     assert!(promised.elapsed() > Duration::ZERO, "the promise of the first sidecar was broken");
     assert_eq!(one.server.get("/v1/status").json()["last_end"], "work_failed");
     assert_eq!(["/readyz", "/follower"].map(|path| one.server.get(path).status), [503, 503]);
-    assert!(
-        one.server
-            .get("/metrics")
-            .body
-            .lines()
-            .any(|it| it.starts_with("leader_election_paused") && it.ends_with(" 1"))
-    );
+    let metrics = one.server.get("/metrics").body;
+    assert!(metrics.lines().any(|it| it.starts_with("leader_election_paused") && it.ends_with(" 1")), "{metrics}");
 
     set_health(&place, "one", true);
     set_health(&place, "two", false);
@@ -54,7 +49,8 @@ fn check_and_operator_each_end_only_their_own_pause() {
     let place = Place::new();
     let sidecar = serve(&place, "one");
     let is_paused = || sidecar.server.get("/v1/status").json()["is_paused"] == true;
-    assert!(sidecar.server.post("/v1/resume").status == 202 && is_paused());
+    assert_eq!(sidecar.server.post("/v1/resume").status, 202);
+    assert!(is_paused());
     sidecar.server.post("/v1/pause");
     place.wait_for_line("one.log", "campaigns once the check passes");
     set_health(&place, "one", true);

@@ -38,7 +38,8 @@ fn lock_of_a_silent_client_is_released_after_its_promise() {
     let mut silent = Lease::take(&one.server, "/v1/locks?name=customer/1&ttl=1500ms");
     assert_eq!(metric(&one.server, "sidecar_client_leases"), 1.0);
     let _next = Lease::take(&one.server, WAIT);
-    assert!(Instant::now() > silent.until && silent.renew().is_none());
+    assert!(Instant::now() > silent.until, "{:?} of the promise remain", silent.until - Instant::now());
+    assert_eq!(silent.renew(), None);
     assert_eq!(metric(&one.server, "sidecar_client_failures_total{kind=\"expired\"}"), 1.0);
     place.wait_for_line("one.log", "customer/1: the client has not renewed");
 }
@@ -121,7 +122,10 @@ fn promise_holds_however_the_sidecar_ends() {
             one.signal_again(*second);
         }
         let was_told = lease.cling(&two.server, WAIT);
-        assert!(signals != [Signal::TERM] || was_told && one.code() == 0);
+        if signals == [Signal::TERM] {
+            assert!(was_told);
+            assert_eq!(one.code(), 0);
+        }
     }
 }
 

@@ -168,7 +168,8 @@ fn nominees_lead_next_without_faults() {
     let counts = holds(0..20, threads(), fixed(&calm)).counts;
     let Counts { nominated, accepted, successors, successors_overtaken, terms, .. } = counts;
     println!("{nominated} nominations, {accepted} accepted, {successors} led next, {successors_overtaken} did not");
-    assert!(accepted > 300 && nominated > 10 * accepted);
+    assert!(accepted > 300, "{accepted} accepted");
+    assert!(nominated > 10 * accepted, "{nominated} nominations, {accepted} accepted");
     assert_eq!((successors, successors_overtaken), (accepted, 0));
     assert_eq!(terms, successors + 20, "every other term is the first one of its run");
 }

@@ -50,7 +50,8 @@ async fn lost_fence_record_is_no_deposition() {
         }
         assert_eq!(kind(transact().await), ErrorKind::FencingUnavailable);
         assert!(elector.health().problems.concat().contains("restore_fence"), "{:?}", elector.health());
-        assert!(leadership.restore_fence().await.unwrap() && elector.health().is_ready);
+        assert!(leadership.restore_fence().await.unwrap());
+        assert!(elector.health().is_ready, "{:?}", elector.health());
         assert!(matches!(transact().await, Ok(Fenced::Applied(_))));
     }
 }

@@ -90,7 +90,8 @@ async fn deposed_and_newer(engine: &Embedded, fencing: FencingTokens) -> (Leader
     locks.faults.set(|_| Fault::LoseRequest);
     let others = locks.peer(2).with(|settings| settings.fencing_tokens(fencing)).await;
     let newer = within(30_000, elector(&others).campaign()).await.unwrap();
-    assert!(newer.is_valid() && !deposed.is_valid());
+    assert!(newer.is_valid(), "the lease has ended: {:?}", newer.end_reason());
+    assert!(!deposed.is_valid());
     assert!(newer.fence().number() > deposed.fence().number());
     (deposed, newer)
 }
@@ -410,7 +411,8 @@ async fn leader_restores_its_fence_record() {
         assert_eq!(checked(&client, check(), "a", "x").await[0], "ConditionalCheckFailed");
         assert!(within(3_000, leads.restore_fence()).await.unwrap(), "{restored:?}");
         assert!(checked(&client, check(), "a", "x").await.is_empty(), "{restored:?}");
-        assert!(!leads.restore_fence().await.unwrap() && leads.is_valid());
+        assert!(!leads.restore_fence().await.unwrap());
+        assert!(leads.is_valid(), "the lease has ended: {:?}", leads.end_reason());
     }
     crate::support::put(&engine, &[fence(), ("fencingToken", number(3))]).await;
     assert_eq!(kind(leads.restore_fence().await), ErrorKind::NotHeld, "a newer number");

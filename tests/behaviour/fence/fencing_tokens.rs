@@ -52,7 +52,8 @@ async fn token_is_sealed_before_lock_is_returned() {
     let heartbeats = heartbeats.iter().filter(|call| call.operation == "UpdateItem" && key_of(call) == "job").count();
     assert!((3..=4).contains(&heartbeats), "the lease is renewed meanwhile: {heartbeats}");
     sleep(53_000).await;
-    assert!(!pending.is_finished() && sealed_token(&locks.engine).await.is_none());
+    assert!(!pending.is_finished());
+    assert_eq!(sealed_token(&locks.engine).await, None);
     locks.faults.set(|_| Fault::Deliver);
     let lock = within(13_000, pending).await.unwrap().unwrap();
     assert!(lock.is_valid());

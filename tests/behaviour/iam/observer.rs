@@ -18,7 +18,8 @@ pub(super) async fn finds_leader_with_reads_only() -> Faults {
     let leadership = elector.campaign().await.unwrap();
     let record = observer.get("nightly-billing").await.unwrap().unwrap();
     assert_eq!((record.owner(), record.data(), record.fencing_token()), ("node-2", Some(&b"http://two"[..]), Some(1)));
-    assert!(!record.is_released() && !record.is_expired());
+    assert!(!record.is_released(), "{record:?}");
+    assert!(!record.is_expired(), "{record:?}");
     leadership.resign().await;
     assert!(observer.get("nightly-billing").await.unwrap().unwrap().is_released());
     assert_eq!(observer.past_terms("nightly-billing").await.unwrap().len(), 1);

@@ -153,7 +153,8 @@ async fn advertised_data_is_shared_not_copied() {
     else {
         panic!()
     };
-    assert!(Arc::ptr_eq(&seen, &first) && Arc::ptr_eq(&first, &second));
+    assert!(Arc::ptr_eq(&seen, &first), "{seen:?} and {first:?} are not shared");
+    assert!(Arc::ptr_eq(&first, &second), "{first:?} and {second:?} are not shared");
     group.shutdown().await;
 }
 
@@ -191,7 +192,8 @@ async fn health_distinguishes_liveness_readiness_and_leadership() {
     one.faults.set(|_| Fault::Deliver);
     two.faults.set(|_| Fault::Deliver);
     sleep(15_000).await;
-    assert!(leader.health().is_ready && follower.elector().health().is_ready);
+    assert!(leader.health().is_ready, "{:?}", leader.health());
+    assert!(follower.elector().health().is_ready, "{:?}", follower.elector().health());
     service.shutdown().await.unwrap();
     assert!(leader.health().is_live && !leader.health().is_ready, "a normal shutdown is no reason for a restart");
     // An error that only a person can fix shows at once.

@@ -108,7 +108,8 @@ async fn hundred_transfers_elect_the_nominee() {
         sleep(fastrand::u64(0..2 * HEARTBEAT)).await;
     }
     println!("longest: {longest:?}; without a leader: {leaderless:?}");
-    assert!(longest <= millis(4 * HEARTBEAT) && leaderless <= millis(100));
+    assert!(longest <= millis(4 * HEARTBEAT), "the longest transfer took {longest:?}");
+    assert!(leaderless <= millis(100), "{leaderless:?} without a leader");
 }
 
 /// The leader stays, and its token with it, whatever is wrong with the nominee.

@@ -17,7 +17,8 @@ async fn force_release_frees_a_held_lock_immediately() {
     sleep(30_000).await;
     let forced_at = Instant::now();
     let released = two.force_release("job").await.unwrap().unwrap();
-    assert!(released.is_released() && released.is_expired());
+    assert!(released.is_released(), "{released:?}");
+    assert!(released.is_expired(), "{released:?}");
     assert_eq!((released.owner(), released.data()), ("node-1", Some(&b"kept"[..])), "other attributes are unchanged");
     let next = two.try_acquire("job").await.unwrap().expect("the lock is free at once");
     assert_eq!(forced_at.elapsed(), millis(0));
@@ -61,7 +62,8 @@ async fn force_release_makes_third_party_heartbeat_fail() {
     assert_eq!(released.attributes().get("team"), Some(&text("blue")));
     assert!(!go_heartbeat(&locks.engine, "go-1").await, "it would have revived the lock");
     let lock = locks.try_acquire("job").await.unwrap().expect("the lock is free at once");
-    assert!(!go_heartbeat(&locks.engine, "go-1").await && lock.is_valid());
+    assert!(!go_heartbeat(&locks.engine, "go-1").await);
+    assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
 }
 
 /// An operator's write does not mark a third-party client's values as trusted.
@@ -139,7 +141,8 @@ async fn repeated_force_release_does_not_end_next_term() {
     let next = within(1, next).await.unwrap().unwrap();
     assert_eq!((now.is_released(), now.fencing_token()), (false, Some(2)));
     sleep(5_000).await;
-    assert!(next.is_valid() && !first.is_valid());
+    assert!(next.is_valid(), "the lease has ended: {:?}", next.end_reason());
+    assert!(!first.is_valid());
 }
 
 #[tokio::test(start_paused = true)]
@@ -278,7 +281,8 @@ async fn repair_ends_the_current_holders_lock() {
     two.repair("job").await.unwrap();
     let next = two.try_acquire("job").await.unwrap().unwrap();
     within(2_501, lock.cancelled()).await;
-    assert!(!lock.is_valid() && next.fencing_token().unwrap() == 2);
+    assert!(!lock.is_valid());
+    assert_eq!(next.fencing_token().unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -411,7 +415,8 @@ async fn record_of_newer_format_is_freed_on_request() {
         assert!(error.kind() == ErrorKind::NewerFormat && error.to_string().contains("newer_format"), "{error}");
         assert_eq!(kind(locks.repair("job").await), ErrorKind::NewerFormat);
         let freed = locks.repair("job").newer_format().await.unwrap();
-        assert!(freed.is_released() && freed.fencing_token() == Some(5));
+        assert!(freed.is_released(), "{freed:?}");
+        assert_eq!(freed.fencing_token(), Some(5));
         assert_eq!(locks.try_acquire("job").await.unwrap().unwrap().fencing_token().unwrap(), 6);
     }
 }

@@ -48,7 +48,10 @@ async fn elections_work_by_former_names() {
     let leader: LeaderInfo = elector.until_leader().await.unwrap();
     assert_eq!((leader.address(), leader.data.as_deref()), (Some("first"), Some(&b"first"[..])));
     assert_eq!(serde_json::json!(leader)["address"], "first");
-    assert!(watch.borrow_and_update().is_leader() && drop_after(1, watch.changed()).await.is_none());
+    let status = watch.borrow_and_update();
+    assert!(status.is_leader(), "{status:?}");
+    let change = drop_after(1, watch.changed()).await;
+    assert!(change.is_none(), "{change:?}");
 
     let large = vec![b'x'; 5_000];
     leadership.proclaim(large.clone());
@@ -79,7 +82,9 @@ async fn services_work_by_former_names() {
     assert!(ended.reason == EndReason::MaxTenure && ended.held == ended.held_for, "{ended:?}");
     elector.until_leading().await.unwrap();
     let health = elector.health();
-    assert!(health.beacon_age == health.watchdog_age && serde_json::json!(health)["beacon_age_ms"].is_u64());
+    assert_eq!(health.beacon_age, health.watchdog_age);
+    let json = serde_json::json!(health);
+    assert!(json["beacon_age_ms"].is_u64(), "{json}");
     assert_eq!(elector.hand_over().await, Some(ReleaseOutcome::Released));
 
     let faults: &Faults = election.faults();
@@ -134,7 +139,8 @@ async fn former_metrics_count_unless_turned_off() {
         assert_eq!(scrape.at(series), 1.0, "{series}");
     }
     let without = scrape_after_a_term(builder().deprecated_metrics(false)).await;
-    assert!(without.types.contains_key("dynamodb_locks_held") && !without.text.contains("Deprecated"));
+    assert!(without.types.contains_key("dynamodb_locks_held"), "{:?}", without.types);
+    assert!(!without.text.contains("Deprecated"), "{}", without.text);
 }
 
 #[tokio::test(start_paused = true)]

@@ -100,7 +100,10 @@ async fn groups_are_read_whole() {
 async fn notes_of_trouble_are_read() {
     let (_, locks, _) = clients(items_of("c69a586").await).await;
     let [crashing, limited] = ["crashing", "limited"].map(|group| ShardAdmin::new(&locks, group).unwrap());
-    assert!(crashing.map().await.unwrap().has_crash_loop() && !limited.map().await.unwrap().has_crash_loop());
+    let crashing_map = crashing.map().await.unwrap();
+    assert!(crashing_map.has_crash_loop(), "{crashing_map:?}");
+    let limited_map = limited.map().await.unwrap();
+    assert!(!limited_map.has_crash_loop(), "{limited_map:?}");
     let members = limited.status().await.unwrap().members;
     assert_eq!(
         members.iter().filter(|it| it.is_limited).map(|it| it.name.as_deref()).collect::<Vec<_>>(),

@@ -106,7 +106,9 @@ async fn drain_shows_in_a_gauge_and_operators_are_obeyed_in_it() {
     assert!(!draining());
     let shutdown = tokio::spawn(service.shutdown());
     sleep(200_000).await;
-    assert!(draining() && status(&schedule).await.waits_for_drain > Some(SystemTime::UNIX_EPOCH + SECOND * 270));
+    assert!(draining());
+    let waits_for_drain = status(&schedule).await.waits_for_drain;
+    assert!(waits_for_drain > Some(SystemTime::UNIX_EPOCH + SECOND * 270), "{waits_for_drain:?}");
     admin.pause("daily", "", "").await.unwrap();
     within(12_000, admin.wait_until_paused("daily")).await.unwrap();
     let run = admin.cancel("hangs").await.unwrap().runs.remove(0);

@@ -51,7 +51,8 @@ async fn each_final_failure_is_told_once_even_if_responses_are_lost() {
         ("slow@1970-01-01T00:02:00Z", FailureKind::Missed, 0, 1, None),
     ];
     assert_eq!(facts, expected);
-    assert!(told[0].reason == "no disk" && told[0].error.as_ref().unwrap().is::<std::io::Error>());
+    assert_eq!(told[0].reason, "no disk");
+    assert!(told[0].error.as_ref().unwrap().is::<std::io::Error>(), "{:?}", told[0].error);
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +96,8 @@ async fn last_success_and_last_failure_outlast_the_history_and_the_leader() {
         (Some(failed.ended), failed.host.unwrap(), failed.reason.unwrap()),
         (at(480), "web-1".into(), "no disk".into())
     );
-    assert!(!well.is_behind && well.last_success >= at(1_260));
+    assert!(!well.is_behind);
+    assert!(well.last_success >= at(1_260), "{:?}", well.last_success);
 }
 
 /// The leader is cut off during a run. Its write of the interruption is applied or not, and has no response.

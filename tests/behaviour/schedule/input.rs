@@ -132,7 +132,9 @@ async fn error_of_a_run_is_reported_with_its_sources_and_cut() {
         _ => Ok(()),
     });
     sleep(70_000).await;
-    assert!(lines.text().contains("service error: no table") && lines.text().len() < 50_000);
+    let logged = lines.text();
+    assert!(logged.contains("service error: no table"), "{logged:.2000}");
+    assert!(logged.len() < 50_000, "{} bytes", logged.len());
     let reason = status(&schedule).await.last_failure.unwrap();
     assert!(reason.starts_with("service error: no table") && reason.len() < 500, "{reason}");
     sleep(20_000).await;

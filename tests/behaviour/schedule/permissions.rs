@@ -46,7 +46,8 @@ async fn replica_without_a_grant_is_unready_until_it_is_granted() {
         elector.pause().await;
         elector.resume();
         sleep(15_000).await;
-        assert!(elector.leadership().is_none() && !elector.status().latest().is_paused);
+        assert!(elector.leadership().is_none(), "{:?}", elector.status().latest());
+        assert!(!elector.status().latest().is_paused, "{:?}", elector.status().latest());
         locks.faults.set(|_| Fault::Deliver);
         sleep(20_000).await;
         assert!(elector.health().is_ready && !log.ids().is_empty(), "{operation} {denied}: {:?}", elector.health());
@@ -68,7 +69,8 @@ async fn leader_that_loses_a_grant_steps_down() {
         assert_eq!(old.elector().status().latest().last_end, Some(EndReason::WorkFailed));
         new.shutdown().await.unwrap();
         sleep(60_000).await;
-        assert!(old.elector().leadership().is_none() && !old.elector().health().is_ready);
+        assert!(old.elector().leadership().is_none(), "{:?}", old.elector().status().latest());
+        assert!(!old.elector().health().is_ready, "{:?}", old.elector().health());
     }
 }
 
@@ -101,6 +103,7 @@ async fn old_replica_leaves_a_newer_schedule_to_new_replicas() {
     let (_schedule, service) = start(&locks, tick(), &Log::default(), quick);
     sleep(30_000).await;
     let elector = service.elector();
-    assert!(elector.leadership().is_none() && !elector.health().is_ready);
+    assert!(elector.leadership().is_none(), "{:?}", elector.status().latest());
+    assert!(!elector.health().is_ready, "{:?}", elector.health());
     assert_eq!(elector.status().latest().last_error.as_ref().unwrap().kind, ErrorKind::NewerFormat);
 }

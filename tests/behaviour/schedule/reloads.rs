@@ -63,7 +63,8 @@ async fn job_that_returns_repeats_nothing_and_obeys_a_pause_from_meanwhile() {
     let (locks, log) = (scheduler().await, Log::default());
     let (schedule, _service) = start(&locks, minutely("j"), &log, long);
     sleep(61_000).await;
-    assert!(schedule.remove_job("j") && !schedule.remove_job("j"));
+    assert!(schedule.remove_job("j"));
+    assert!(!schedule.remove_job("j"));
     sleep(1_000).await;
     schedule.set_job(minutely("j"), log.work()).unwrap();
     sleep(130_000).await;

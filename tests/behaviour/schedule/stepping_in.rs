@@ -66,7 +66,9 @@ async fn no_run_starts_after_the_wait_for_a_pause() {
         within(12_000, admin.wait_until_paused("j")).await.unwrap();
         let runs = log.ids().len();
         sleep(30_000).await;
-        assert!(log.ids().len() == runs && status(&schedule).await.paused.unwrap().is_confirmed);
+        assert_eq!(log.ids().len(), runs);
+        let pause = status(&schedule).await.paused.unwrap();
+        assert!(pause.is_confirmed, "{pause:?}");
         admin.resume("j").await.unwrap();
     }
     assert_eq!(kind(admin.wait_until_paused("j").await), ErrorKind::InvalidInput);

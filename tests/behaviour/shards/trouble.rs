@@ -22,7 +22,11 @@ async fn member_in_a_crash_loop_is_reported_and_gets_no_shards() {
         sleep(5_000).await;
         looping = fleet.start(|member| member.count(6)).await;
         sleep(2_000).await;
-        assert!(round < 6 || (fleet.journal().running == 6 && one.shards().map().unwrap().has_crash_loop()));
+        if round >= 6 {
+            assert_eq!(fleet.journal().running, 6, "round {round}");
+            let map = one.shards().map().unwrap();
+            assert!(map.has_crash_loop(), "round {round}: {map:?}");
+        }
     }
     assert_eq!(fleet.shares().await, [2, 2, 2]);
 }
@@ -39,7 +43,11 @@ async fn broken_member_stays_and_gives_its_shards_away() {
     within(25_000, until(|| fleet.journal().running == 4)).await;
     sleep(10_000).await;
     let members = fleet.admin().status().await.unwrap().members;
-    assert!(members.iter().any(|member| member.is_limited && Some(member.slot) == broken.status().slot));
+    let slot = broken.status().slot;
+    assert!(
+        members.iter().any(|member| member.is_limited && Some(member.slot) == slot),
+        "slot {slot:?} is not limited: {members:?}"
+    );
     until(|| broken.status().failing.len() == 2).await;
 }
 

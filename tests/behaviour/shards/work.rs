@@ -91,7 +91,8 @@ async fn shard_is_invalid_at_once_after_a_suspend() {
     let (group, mut started) = handing_out().await;
     let member = group.join(|member| member.count(1)).await.unwrap();
     let shard = started.recv().await.unwrap();
-    assert!(shard.guard_blocking(|shard| shard.name() == "0").await.unwrap() && shard.is_valid());
+    assert!(shard.guard_blocking(|shard| shard.name() == "0").await.unwrap());
+    assert!(shard.is_valid(), "the lease has ended: {:?}", shard.end_reason());
     member.locks().suspend(millis(9_000));
     assert!(!shard.is_valid());
     assert_eq!(kind(shard.guard(sleep(300)).await), ErrorKind::NotHeld);
@@ -106,7 +107,8 @@ async fn dropped_run_releases_its_slot_only_after_the_last_handle() {
     let keeps = Arc::clone(&kept);
     drop_after(5_000, shards.run(move |shard| idle(keeps.lock().unwrap().insert(shard).clone()))).await;
     let handle = kept.lock().unwrap().take().unwrap();
-    assert!(!handle.is_valid() && handle.token().is_cancelled());
+    assert!(!handle.is_valid());
+    assert!(handle.token().is_cancelled());
     fleet.start(|member| member.count(1).rebalance_delay(Duration::ZERO)).await;
     sleep(4_000).await;
     assert_eq!(fleet.journal().running, 0);

@@ -133,7 +133,8 @@ async fn deleted_table_is_recreated_at_start() {
         _ => Fault::Deliver,
     });
     let locks = within(10_000, plain(&engine, &faults).create_table().build()).await.unwrap();
-    assert!(locks.table_was_checked() && locks.acquire("job").await.is_ok());
+    assert!(locks.table_was_checked());
+    drop(locks.acquire("job").await.unwrap());
 }
 
 /// Errors include the store's message, or what kept the request from reaching it.

@@ -192,7 +192,8 @@ async fn hourly_cost_matches_readme() {
     // The waiter of a lock reads about 100 times per minute, for half a unit each.
     assert!((5_700..=6_200).contains(&polls.len()), "{} reads", polls.len());
     assert!((4_290.0..=4_540.0).contains(&units), "{units} units");
-    assert!(lock.is_valid() && !waiting.is_finished());
+    assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
+    assert!(!waiting.is_finished());
     waiting.abort();
     lock.release().await.unwrap();
 
@@ -213,7 +214,8 @@ async fn hourly_cost_matches_readme() {
     let read_units = units - heartbeats as f64;
     assert!((720.0..=900.0).contains(&read_units), "{read_units} units");
     println!("{} reads, {heartbeats} heartbeats, {read_units} read units", reads.len());
-    assert!(leadership.is_valid() && !waiting.is_finished());
+    assert!(leadership.is_valid(), "the lease has ended: {:?}", leadership.end_reason());
+    assert!(!waiting.is_finished());
     waiting.abort();
 }
 

@@ -107,7 +107,8 @@ async fn incompatible_table_gets_no_new_claims() {
         locks.table_was_checked() && elector.status().latest().is_leader(),
         "an incompatible table is checked every minute"
     );
-    assert!(elector.status().latest().last_error.is_none() && elector.health().is_ready);
+    assert_eq!(elector.status().latest().last_error, None);
+    assert!(elector.health().is_ready, "{:?}", elector.health());
 }
 
 /// Failing checks of the table delay no renewal, and are rare.

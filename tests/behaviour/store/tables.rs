@@ -51,7 +51,9 @@ async fn table_is_created_with_requested_options() {
         if expected.get("ProvisionedThroughput").is_none() {
             assert_eq!(request.get("ProvisionedThroughput"), None);
         }
-        assert!(table.exists().await.unwrap() && table.check().await.unwrap().is_active);
+        assert!(table.exists().await.unwrap());
+        let report = table.check().await.unwrap();
+        assert!(report.is_active, "{report:?}");
         let from = faults.calls().len();
         table.ensure(&TableOptions::provisioned(1, 1)).await.unwrap();
         assert_eq!(operations(&faults, from), ["DescribeTable"], "an existing table is not changed");
@@ -68,7 +70,8 @@ async fn table_with_custom_keys_is_created_and_checked() {
     let keys = json!([{ "AttributeName": "id", "KeyType": "HASH" }, { "AttributeName": "part", "KeyType": "RANGE" }]);
     assert_eq!(request["KeySchema"], keys);
     let types = request["AttributeDefinitions"].as_array().unwrap();
-    assert!(types.len() == 2 && types.iter().all(|definition| definition["AttributeType"] == "S"));
+    assert_eq!(types.len(), 2, "{types:?}");
+    assert!(types.iter().all(|definition| definition["AttributeType"] == "S"), "{types:?}");
     assert!(locks.acquire(("job", "one")).await.unwrap().is_valid());
     // Clients with other keys reject the table, and their errors name the difference.
     for (other, parts) in [
@@ -139,7 +142,8 @@ async fn unready_table_is_awaited_only_with_create_table() {
             _ => Fault::Deliver,
         });
         let locks = within(21_000, plain(&engine, &ready).create_table().build()).await.unwrap();
-        assert!(start.elapsed() >= millis(20_000) && locks.table_was_checked());
+        assert!(start.elapsed() >= millis(20_000), "{:?}", start.elapsed());
+        assert!(locks.table_was_checked());
         assert!(!operations(&ready, 0).contains(&"CreateTable".into()), "the table exists");
         assert!(locks.acquire("job").await.is_ok());
         // The wait has a limit.

@@ -316,7 +316,8 @@ async fn panicking_recorder_loses_no_later_events() {
     panics.arm(0);
     elector.pause().await;
     sleep(1).await;
-    assert!(status().abs() < 1e-9 && elector.health().is_recording);
+    assert!(status().abs() < 1e-9, "the status is {}", status());
+    assert!(elector.health().is_recording, "{:?}", elector.health());
 }
 
 /// Counts events, and panics when triggered.

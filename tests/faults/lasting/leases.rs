@@ -73,7 +73,10 @@ impl Holder {
         sleep(10_000).await;
         let requests = self.requests_per_heartbeat(1).await;
         assert!((0.99..=1.01).contains(&requests), "{requests} requests for each heartbeat");
-        assert!(self.kept() == kept && self.locks.iter().all(|lock| !lock.is_valid() || !lock.is_at_risk()));
+        assert_eq!(self.kept(), kept);
+        for lock in self.locks.iter().filter(|lock| lock.is_valid()) {
+            assert!(!lock.is_at_risk(), "{lock:?}");
+        }
         assert!(self.client.most_sockets() <= LEASE_SOCKETS, "{} sockets", self.client.most_sockets());
     }
 }
@@ -86,7 +89,12 @@ fn assert_survives(locks: u64, delay: u64) {
         let requests = holder.requests_per_heartbeat(5).await;
         let (kept, sockets) = (holder.kept(), holder.client.most_sockets());
         println!("{kept} of {locks} locks kept at {delay} ms: {requests:.2} requests a heartbeat, {sockets} sockets");
-        assert!(holder.is_unharmed() && requests <= 3.0);
+        assert!(
+            holder.is_unharmed(),
+            "{kept} of {locks} locks kept, end of the leadership: {:?}",
+            holder.leadership.end_reason()
+        );
+        assert!(requests <= 3.0, "{requests} requests for each heartbeat");
         holder.assert_recovers().await;
     });
 }
@@ -117,7 +125,8 @@ fn beyond_the_bound_the_election_is_kept_and_as_many_locks_as_fit() {
             sleep(30_000).await;
             let fit = LOCK_SOCKETS / delay.div_ceil(VALIDITY - delay);
             println!("{} of 1,000 locks kept at {delay} ms, where {fit} fit", holder.kept());
-            assert!(holder.leadership.is_valid() && holder.kept() * 10 >= fit * 8);
+            assert!(holder.leadership.is_valid(), "the lease has ended: {:?}", holder.leadership.end_reason());
+            assert!(holder.kept() * 10 >= fit * 8, "{} locks kept, where {fit} fit", holder.kept());
             holder.assert_recovers().await;
         });
     }
@@ -207,7 +216,13 @@ fn claims_leave_the_capacity_of_a_partition_to_heartbeats() {
         }
         let served = callers.join_all().await.into_iter().filter(|served| *served).count();
         println!("{served} of 600 possible turns, {} of 99 locks kept", holder.kept());
-        assert!(holder.is_unharmed() && served >= 480);
+        assert!(
+            holder.is_unharmed(),
+            "{} locks kept, end of the leadership: {:?}",
+            holder.kept(),
+            holder.leadership.end_reason()
+        );
+        assert!(served >= 480, "{served} turns");
     });
 }
 
@@ -219,7 +234,8 @@ fn election_is_lost_last_when_heartbeats_exceed_a_partition() {
         sleep(20_000).await;
         let fit = WRITES_A_SECOND * HEARTBEAT / 1_000;
         println!("{} of 1,000 locks kept, where {fit} fit", holder.kept());
-        assert!(holder.leadership.is_valid() && holder.kept() * 10 >= fit * 8);
+        assert!(holder.leadership.is_valid(), "the lease has ended: {:?}", holder.leadership.end_reason());
+        assert!(holder.kept() * 10 >= fit * 8, "{} locks kept, where {fit} fit", holder.kept());
     });
 }
 
@@ -233,5 +249,6 @@ async fn throttled_election_stops_no_other_lock() {
         within(500, holder.client.locks.acquire("other")).await.unwrap().release().await.unwrap();
         sleep(100).await;
     }
-    assert!(!holder.leadership.is_valid() && holder.kept() == 10);
+    assert!(!holder.leadership.is_valid());
+    assert_eq!(holder.kept(), 10);
 }

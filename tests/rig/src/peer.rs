@@ -102,6 +102,7 @@ mod tests {
         assert_eq!(lines.recv().unwrap(), "hello 2000 50 none");
         peer.kill().unwrap();
         assert_eq!(lines.recv().ok(), None);
-        assert!(peer.pid().is_none() && peer.send("hello").is_err());
+        assert_eq!(peer.pid(), None);
+        assert!(peer.send("hello").is_err());
     }
 }

@@ -70,7 +70,9 @@ mod tests {
     #[test]
     fn own_process_usage_is_measured() {
         let usage = Usage::own().unwrap();
-        assert!(usage.resident_bytes > 1e6 && usage.cpu_seconds >= 0.0 && !usage.threads.is_empty());
+        assert!(usage.resident_bytes > 1e6, "{usage:?}");
+        assert!(usage.cpu_seconds >= 0.0, "{usage:?}");
+        assert!(!usage.threads.is_empty(), "{usage:?}");
     }
 
     #[test]

@@ -346,7 +346,9 @@ mod tests {
             println!(
                 "{clients} clients, {hold} ms: {fewest} turns at least, each {each} ms, {reads} reads, {claims} claims"
             );
-            assert!(fewest >= 50 && each <= hold + hold / 20 + 60 && claims <= 7);
+            assert!(fewest >= 50, "a client got only {fewest} turns");
+            assert!(each <= hold + hold / 20 + 60, "a turn of {hold} ms took {each} ms");
+            assert!(claims <= 7, "{claims} claims for each turn");
         }
     }
 }
