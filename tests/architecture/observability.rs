@@ -10,6 +10,12 @@ fn text(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
 }
 
+fn alert_tests() -> String {
+    ["alerts_test", "alerts_hour_test", "alerts_day_test"]
+        .map(|file| text(&format!("observability/{file}.yml")))
+        .concat()
+}
+
 /// A metric as `src/telemetry/catalog.rs` defines it.
 struct Metric {
     kind: String,
@@ -52,7 +58,11 @@ fn check_metrics(place: &str, text: &str, metrics: &BTreeMap<String, Metric>, qu
         if word == "by" && rest.starts_with(" (") {
             grouped = words(rest[2..].split(')').next().unwrap()).collect();
         }
-        if !["leader_election_", "dynamodb_locks_", "scheduled_job_"].iter().any(|start| word.starts_with(start)) {
+        // The catalog does not know the labels of these series.
+        if is_of_program(word) || word == "ALERTS" {
+            grouped.clear();
+        }
+        if !is_of_library(word) {
             continue;
         }
         named += 1;
@@ -63,15 +73,17 @@ fn check_metrics(place: &str, text: &str, metrics: &BTreeMap<String, Metric>, qu
         assert!(of_histogram || name == word, "{place}: {word}, but {name} is no histogram");
         assert!(!queries_only || !of_histogram || name != word, "{place}: {word} is scraped in parts only");
         let selector = rest.strip_prefix('{').and_then(|rest| rest.split('}').next()).unwrap_or_default();
-        let chosen = selector.split(", ").filter_map(|part| part.split_once('='));
+        let chosen = selector.split(", ").filter(|part| !part.starts_with("table"));
+        let chosen = chosen.filter_map(|part| part.split_once('='));
         for (label, values) in chosen.clone() {
             let values = values.trim_matches(['=', '~', '"']);
             let known = |value: &str| sources.contains(&format!("\"{value}\""));
-            let free = ["name", "job_name", "job", "instance", "le"].contains(&label);
+            let free = ["name", "job_name", "job", "namespace", "instance", "le"].contains(&label);
             assert!(free || values.split('|').all(known), "{place}: {word} never has {label} {values}");
         }
         for label in chosen.map(|(label, _)| label).chain(grouped.drain(..)) {
-            let added = ["job", "instance"].contains(&label) || (label == "le" && word.ends_with("_bucket"));
+            let is_on_all = ["job", "namespace", "instance", "table"].contains(&label);
+            let added = is_on_all || (label == "le" && word.ends_with("_bucket"));
             assert!(added || metric.labels.contains(label), "{place}: {word} has no label {label}");
         }
     }
@@ -101,10 +113,14 @@ fn dashboard_alerts_and_docs_use_existing_metrics() {
         metrics.keys().filter(|name| !queries.iter().any(|query| query.contains(name.as_str()))).collect();
     assert!(unseen.is_empty(), "no panel shows {unseen:?}");
     assert!(check_metrics("alerts.yml", &text("observability/alerts.yml"), &metrics, true) >= 30);
-    assert!(check_metrics("alerts_test.yml", &text("observability/alerts_test.yml"), &metrics, true) >= 30);
+    assert!(check_metrics("the tests of the alerts", &alert_tests(), &metrics, true) >= 30);
     for page in ["docs/observability.md", "docs/runbook.md"] {
         check_metrics(page, &text(page), &metrics, false);
     }
+}
+
+fn is_of_library(name: &str) -> bool {
+    ["leader_election_", "dynamodb_locks_", "scheduled_job_"].iter().any(|start| name.starts_with(start))
 }
 
 fn is_of_program(name: &str) -> bool {
@@ -143,7 +159,7 @@ fn observability_docs_list_every_metric() {
 /// For each alert there is a section that explains what to do.
 #[test]
 fn every_alert_has_runbook_section_and_test() {
-    let (alerts, tests) = (text("observability/alerts.yml"), text("observability/alerts_test.yml"));
+    let (alerts, tests) = (text("observability/alerts.yml"), alert_tests());
     let document = text("docs/runbook.md");
     let runbook = document.split("\n## Alerts\n").nth(1).unwrap();
     let mut names = Vec::new();
@@ -164,4 +180,76 @@ fn every_alert_has_runbook_section_and_test() {
     let sections = runbook.split("\n### ").skip(1).map(|section| section.lines().next().unwrap());
     let orphans: Vec<_> = sections.filter(|section| !names.contains(section)).collect();
     assert!(orphans.is_empty(), "sections of alerts that do not exist: {orphans:?}");
+}
+
+/// An alert or a recording rule.
+struct Rule {
+    name: String,
+    expression: String,
+}
+
+fn rules() -> Vec<Rule> {
+    let file = text("observability/alerts.yml");
+    let rule = |text: &str| {
+        let name = text.lines().next().unwrap().split_once(": ").unwrap().1.to_owned();
+        let mut lines = text.split_once("expr: ").unwrap().1.lines();
+        let first_line = lines.next().filter(|line| *line != "|-");
+        let further_lines = lines.map_while(|line| line.strip_prefix("          "));
+        let lines: Vec<&str> = first_line.into_iter().chain(further_lines).collect();
+        Rule { name, expression: lines.join("\n") }
+    };
+    let rules: Vec<Rule> = file.split("\n      - ").skip(1).map(rule).collect();
+    assert!(rules.len() >= 50, "{} rules: does the check still find them?", rules.len());
+    rules
+}
+
+#[test]
+fn rules_are_short_and_read_no_alerts() {
+    for Rule { name, expression } in rules() {
+        assert!((1..=500).contains(&expression.len()), "{name} has {} characters", expression.len());
+        assert!(!expression.contains("ALERTS"), "{name}: {expression}");
+    }
+}
+
+/// So an alert sees the values of its own evaluation, and users can cut the file short.
+#[test]
+fn recording_rules_are_used_and_precede_their_uses() {
+    let (mut recorded, mut used) = (BTreeSet::new(), BTreeSet::new());
+    for Rule { name, expression } in rules() {
+        let series = expression.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
+        for series in series.filter(|series| series.starts_with("dynamo_elector:")) {
+            assert!(recorded.contains(series), "{name} reads {series}, which no earlier rule records");
+            used.insert(series.to_owned());
+        }
+        if name.contains(':') {
+            recorded.insert(name);
+        }
+    }
+    assert_eq!(recorded, used);
+}
+
+#[test]
+fn rules_select_only_our_series_and_keep_elections_apart() {
+    for Rule { name, expression } in rules() {
+        let metrics = words(&expression).filter(|word| is_of_library(word)).count();
+        assert_eq!(expression.matches(r#"{table!="""#).count(), metrics, "{name}: {expression}");
+
+        let has_table = !words(&expression).any(is_of_program);
+        let labels = if has_table { "namespace, table, " } else { "namespace, " };
+        let clauses = [" by (", " on ("].into_iter().flat_map(|keyword| expression.split(keyword).skip(1));
+        for clause in clauses.filter(|clause| !clause.starts_with(')')) {
+            assert!(clause.starts_with(labels), "{name} does not separate by {labels}in ({clause}");
+        }
+    }
+}
+
+#[test]
+fn manual_names_the_alerts_above_the_marked_line() {
+    let file = text("observability/alerts.yml");
+    let (essential, _) = file.split_once("# ---- ").unwrap();
+    let kept: Vec<&str> = essential.split("- alert: ").skip(1).map(|alert| alert.lines().next().unwrap()).collect();
+
+    let manual = text("docs/observability.md");
+    let advice = manual.split_once("If you want only").unwrap().1.split("\n\n").next().unwrap();
+    assert_eq!(quoted(advice), kept);
 }

@@ -37,7 +37,8 @@ def wait_for(url: str) -> str:
 
 def plain(expression: str) -> str:
     """Replaces variables as Grafana does, with all values selected."""
-    for variable, value in {"__rate_interval": "30s", "__interval": "30s", "job": ".*", "name": ".*"}.items():
+    values = {"__rate_interval": "30s", "__interval": "30s", "job": ".*", "table": ".+", "name": ".*"}
+    for variable, value in values.items():
         expression = re.sub(rf"\$(?:{variable}\b|{{{variable}}})", value, expression)
     if "$" in expression:
         sys.exit(f"unknown variable in {expression}")
@@ -76,7 +77,7 @@ def operands(expression: str) -> list[str]:
 
 
 def selectors(expression: str) -> list[str]:
-    """The series that an expression reads, apart from Prometheus' own."""
+    """The series of the library that an expression reads."""
     return re.findall(r"\b(?:leader_election|scheduled_job|dynamodb_locks)_\w+(?:{[^}]*})?", expression)
 
 
@@ -96,15 +97,17 @@ with open("observability/dashboard.json", encoding="utf-8") as file:
 expressions = [(where, plain(expression)) for where, expression in panels(dashboard)]
 rules = [rule for group in api("rules")["groups"] for rule in group["rules"]]
 with open("observability/alerts.yml", encoding="utf-8") as file:
-    written = len(re.findall(r"^\s*- alert:", file.read(), re.MULTILINE))
+    written = len(re.findall(r"^\s*- (?:alert|record):", file.read(), re.MULTILINE))
 if len(rules) != written or written == 0:
-    sys.exit(f"alerts.yml has {written} alerts, and Prometheus has {len(rules)}")
+    sys.exit(f"alerts.yml has {written} rules, and Prometheus has {len(rules)}")
 for rule in rules:
     query = re.sub(r" offset \w+", "", rule["query"])  # this Prometheus has no past
     for operand in operands(query):
-        # An operand that has a condition of its own is empty as long as nothing is wrong.
-        has_condition = re.search(r"\s(?:and|unless|==|>)\s|ALERTS", operand)
-        expressions += [(f"alert {rule['name']}", part) for part in (selectors(operand) if has_condition else [operand])]
+        # An operand with a condition, its own or that of a recording rule, may be empty as long as nothing is wrong.
+        has_condition = re.search(r"\s(?:and|unless|==|>=?)\s|dynamo_elector:", operand)
+        is_of_command_line = re.search(r"\b(?:sidecar|crontab)_", operand)
+        parts = selectors(operand) if has_condition or is_of_command_line else [operand]
+        expressions += [(f"rule {rule['name']}", part) for part in parts]
 
 # Each must return a series with a number. A quantile without data returns a series, too, but with NaN.
 missing = expressions
@@ -132,4 +135,4 @@ lint = subprocess.run(["promtool", "check", "metrics"], input=fetch(metrics), ca
 complaints = [line for line in lint.stderr.splitlines() if line and not line.startswith("leader_election_capacity_units_total ")]
 if complaints:
     sys.exit("promtool check metrics:\n" + "\n".join(complaints))
-print(f"{len(expressions)} expressions of {len(rules)} alerts and {sum('targets' in panel for panel in dashboard['panels'])} panels gave numbers")
+print(f"{len(expressions)} expressions of {len(rules)} rules and {sum('targets' in panel for panel in dashboard['panels'])} panels gave numbers")

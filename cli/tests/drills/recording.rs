@@ -14,7 +14,7 @@ use crate::site::Site;
 pub(crate) const LEADS: &str = "leader_election_master_status";
 pub(crate) const MAP_ERRORS: &str = "leader_election_shard_map_errors_total";
 const FENCING_TOKEN: &str = "leader_election_fencing_token";
-const NEXT_RUN: &str = "scheduled_job_next_run_timestamp_seconds";
+pub(crate) const NEXT_RUN: &str = "scheduled_job_next_run_timestamp_seconds";
 
 /// The value of each series of one process. A series is written as in `/metrics`: `name{label="value"}`.
 pub(crate) type Scrape = BTreeMap<String, f64>;

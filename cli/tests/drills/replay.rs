@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 use dynamo_elector_rig::cli::finish;
 use serde_json::{Value, json};
 
+use crate::neighbours::{NAMESPACE, PAUSED_TABLE, TABLE, neighbours, with_target};
 use crate::operator::code_spans;
 use crate::recording::{Recording, Scrape, is_counter, metric_of};
 use crate::site::NAME;
@@ -20,8 +22,14 @@ const SCRAPES: [(u32, u32); 2] = [(15, 0), (30, 7)];
 /// How soon after its start an incident must page.
 const PAGE_WITHIN: u32 = 5 * MINUTE;
 
-const FIRING: &str = r#"ALERTS{alertstate="firing"}"#;
 const PAGES: &str = r#"ALERTS{alertstate="firing", severity="critical"}"#;
+
+/// The path of promtool 3. The `promtool` of `PATH` is that of the system's Prometheus.
+static PROMTOOL_3: LazyLock<String> = LazyLock::new(|| {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/observability"));
+    script.arg("--install");
+    finish(script).ok().stdout.trim().to_owned()
+});
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Verdict {
@@ -42,57 +50,90 @@ pub(crate) fn first_alerts() -> Vec<String> {
     code_spans(advice).map(str::to_owned).collect()
 }
 
-/// Asserts the verdict for the story that fills these seconds of the recording.
+/// Asserts the verdict for the story that fills these seconds of the recording, alone and in a shared Prometheus.
 pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32>, verdict: Verdict) {
-    let (queries, alerts) = expectations(story, recording.now(), verdict);
-    // It matters which moments of a crash loop the scrapes see. For other stories, the rarer scrapes suffice.
-    let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
-    let scrapes = if has_exits && matches!(verdict, Verdict::Pages(..)) { &SCRAPES[..] } else { &SCRAPES[1..] };
-    let tests = scrapes.iter().map(|&(interval, delay)| {
+    let (mut queries, alerts) = expectations(story, recording.now(), verdict);
+    queries.extend(neighbours_stay_quiet(recording.now()));
+    let test = |interval: u32, input: Vec<Value>| {
         json!({
-            "name": format!("scraped every {interval} s"),
+            "name": format!("{verdict:?} in {story:?} s, scraped every {interval} s"),
             "interval": format!("{interval}s"),
-            "input_series": input_series(recording, interval, delay),
+            "input_series": input,
             "promql_expr_test": queries,
             "alert_rule_test": alerts,
         })
-    });
-    let tests: Vec<Value> = tests.collect();
+    };
+
+    // It matters which moments of a crash loop the scrapes see. For other stories, the rarer scrapes suffice.
+    let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
+    let scrapes = if has_exits && matches!(verdict, Verdict::Pages(..)) { &SCRAPES[..] } else { &SCRAPES[1..] };
+    let alone = scrapes.iter().map(|&(interval, delay)| test(interval, input_series(recording, interval, delay)));
+    let alone = write_tests(&format!("incident-{row}"), &alone.collect::<Vec<_>>());
+
+    let (interval, delay) = SCRAPES[1];
+    let input = [input_series(recording, interval, delay), neighbours(recording, interval)].concat();
+    let shared = write_tests(&format!("shared-incident-{row}"), &[test(interval, input)]);
+
+    assert_passes("promtool", &alone);
+    assert_passes(&PROMTOOL_3, &shared);
+}
+
+/// The file stays, so that a change of the rules can be tried without recording again.
+fn write_tests(name: &str, tests: &[Value]) -> PathBuf {
     let file =
         json!({ "rule_files": [RULES], "evaluation_interval": format!("{EVALUATION_INTERVAL}s"), "tests": tests });
-
-    // The file stays, so that a change of the rules can be tried without recording again.
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("incident-{row}.json"));
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.json"));
     std::fs::write(&path, format!("{file:#}")).unwrap();
-    let mut promtool = Command::new("promtool");
-    promtool.args(["test", "rules"]).arg(&path);
-    let done = finish(promtool);
-    assert!(done.code == 0, "{verdict:?} in {story:?} s:\n{}{}", done.stdout, done.stderr);
+    path
+}
+
+fn assert_passes(promtool: &str, tests: &Path) {
+    let mut command = Command::new(promtool);
+    command.args(["test", "rules"]).arg(tests);
+    let done = finish(command);
+    assert!(done.code == 0, "{promtool} test rules {}:\n{}{}", tests.display(), done.stdout, done.stderr);
+}
+
+fn is_empty(time: u32, query: &str) -> Value {
+    json!({ "eval_time": format!("{time}s"), "expr": query })
+}
+
+/// The names of these alerts, if they have fired at any time so far.
+fn ever(alerts: &str) -> String {
+    format!("count by (alertname) (count_over_time({alerts}[1d]))")
+}
+
+/// The only alert that a neighbour may have is the warning of its long pause.
+fn neighbours_stay_quiet(end: u32) -> [Value; 2] {
+    let healthy = format!(r#"ALERTS{{alertstate="firing", namespace!="{NAMESPACE}"}}"#);
+    let others =
+        format!(r#"ALERTS{{alertstate="firing", table!="{TABLE}", alertname!="LeaderElectionPausedForLong"}}"#);
+    [healthy, others].map(|alerts| is_empty(end - 30, &ever(&alerts)))
 }
 
 /// The queries that must have no result at their times, and the alerts that must fire.
 fn expectations(story: &Range<u32>, end: u32, verdict: Verdict) -> (Vec<Value>, Vec<Value>) {
-    let is_empty = |time: u32, query: &str| json!({ "eval_time": format!("{time}s"), "expr": query });
-    let ever = |alerts: &str| format!("count by (alertname) (count_over_time({alerts}[1d]))");
-    let missing = |alert: &str| format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}"}})"#);
+    let firing = format!(r#"ALERTS{{alertstate="firing", table!="{PAUSED_TABLE}"}}"#);
+    let missing =
+        |alert: &str| format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}", table="{TABLE}"}})"#);
     // A scrape may already show the state that follows the story.
     let last_moment = story.end - 30;
 
     match verdict {
-        Verdict::Quiet => (vec![is_empty(last_moment, &ever(FIRING))], Vec::new()),
+        Verdict::Quiet => (vec![is_empty(last_moment, &ever(&firing))], Vec::new()),
         Verdict::NoPage => (vec![is_empty(last_moment, &ever(PAGES))], Vec::new()),
         Verdict::Warns(alert) => {
             (vec![is_empty(last_moment, &ever(PAGES)), is_empty(last_moment, &missing(alert))], Vec::new())
         }
         Verdict::Pages(alert, summary) => {
             let deadline = story.start + PAGE_WITHIN;
-            let mut queries = vec![is_empty(story.start - 30, &ever(FIRING)), is_empty(end - 30, PAGES)];
+            let mut queries = vec![is_empty(story.start - 30, &ever(&firing)), is_empty(end - 30, PAGES)];
             for time in (story.start..last_moment).step_by(EVALUATION_INTERVAL as usize) {
                 let gap = format!("{} unless on () {PAGES}", ever(PAGES));
                 queries.push(is_empty(time, &if time < deadline { gap } else { missing(alert) }));
             }
 
-            let mut labels = json!({ "severity": "critical", "name": NAME });
+            let mut labels = json!({ "severity": "critical", "namespace": NAMESPACE, "table": TABLE, "name": NAME });
             if alert.starts_with("ScheduledJob") {
                 labels["job_name"] = json!("invoices");
             }
@@ -125,7 +166,7 @@ fn input_series(recording: &Recording, interval: u32, delay: u32) -> Vec<Value> 
                 None => "stale".to_owned(),
             };
             input.push(json!({
-                "series": series.replacen('{', &format!(r#"{{instance="{owner}","#), 1),
+                "series": with_target(series, NAMESPACE, owner),
                 "values": samples.iter().map(value).collect::<Vec<_>>().join(" "),
             }));
         }

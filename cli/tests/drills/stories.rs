@@ -15,11 +15,11 @@ const BACKOFF: [u32; 7] = [10, 20, 40, 80, 160, 300, 300];
 const REPLICAS: [&str; 2] = ["web-1", "web-2"];
 
 const SHARDS: f64 = 2.0;
-const OWNED: &str = "leader_election_shards_owned";
+pub(crate) const OWNED: &str = "leader_election_shards_owned";
 const IMBALANCE: &str = "leader_election_shards_imbalance";
 const MEMBERS: &str = "leader_election_shard_members";
 const FAILED_TERMS: &str = "leader_election_terms_ended_total work_failed";
-const OPERATOR_PAUSED: &str = "leader_election_operator_paused_ratio";
+pub(crate) const OPERATOR_PAUSED: &str = "leader_election_operator_paused_ratio";
 
 /// It fails as long as the file `broken` exists, and once for the file `fail`. The file `finish` lets it succeed once.
 const WORK: &str = r#"

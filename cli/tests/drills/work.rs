@@ -126,17 +126,16 @@ fn forgotten_pause() {
 }
 
 #[test]
-fn two_tables() {
+fn two_tables_of_one_name() {
     let mut site = Site::new();
-    run(&site, "dynamo-elector table create --table other").ok();
     site.start("web-1", "dynamo-elector run billing -- sleep 600");
-    site.start("web-2", "env DYNAMO_ELECTOR_TABLE=other dynamo-elector run billing -- sleep 600");
+    site.start("web-2", "env DYNAMO_ELECTOR_EMBEDDED=other.db dynamo-elector run billing -- sleep 600");
     let alert = site.alert("LeaderElectionTwoLeaders", "billing");
 
     let pid = site.process("web-2").pid().to_string();
     let operator = Operator::at(&alert.section, &site, "web-2").knowing("PID", &pid);
     operator.sees(&site, "ps -ww", "run billing");
-    operator.sees(&site, "environ", "DYNAMO_ELECTOR_TABLE=other");
+    operator.sees(&site, "environ", "DYNAMO_ELECTOR_EMBEDDED=other.db");
     operator.sees(&site, "status", "web-1");
     operator.queries(&site, "fencing_token", "web-2");
     operator.has_run_all("leaderelectiontwoleaders");
