@@ -313,13 +313,13 @@ impl<E: RequestError> Campaign<E> {
         let is_failing = self.last_failure.is_some() || self.claim_failure.is_some();
         if !is_failing && let Some(waiter) = &mut self.waiter {
             if is_free {
-                let has_yielded = waiter.yields_free_lock(deadline, client);
+                let has_yielded = waiter.yield_to_urgent_caller(deadline, client);
                 if has_yielded {
                     self.stage = Stage::Following;
                     return None;
                 }
             } else if matches!(next, Next::Wait(_)) {
-                let reads_for_other = waiter.reads_for_other(client);
+                let reads_for_other = waiter.begin_read_for_other(client);
                 if reads_for_other {
                     next = Next::Read(Consistency::Strong);
                 }
@@ -330,7 +330,7 @@ impl<E: RequestError> Campaign<E> {
         // request, the queue may make a caller with more time the head.
         let sends_request = !matches!(next, Next::Wait(_));
         if sends_request && let Some(waiter) = &self.waiter {
-            let has_given_way = waiter.gives_way(client);
+            let has_given_way = waiter.give_way_if_overloaded(client);
             if has_given_way {
                 self.stage = Stage::Following;
                 return None;
@@ -343,7 +343,7 @@ impl<E: RequestError> Campaign<E> {
         // instead.
         let Some(waiter) = &self.waiter else { return Some(step) };
         let is_claiming = matches!(step, CampaignStep::Claim { .. } | CampaignStep::ReadFence);
-        let has_new_head = if self.stage == Stage::HeldBack { waiter.steps_aside(client) } else { false };
+        let has_new_head = if self.stage == Stage::HeldBack { waiter.step_aside(client) } else { false };
         if !is_claiming && !has_new_head {
             client.key.releases.decline();
         }

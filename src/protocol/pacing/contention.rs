@@ -127,8 +127,7 @@ impl Contention {
         }
 
         let holder = Some(SeenHolder { next_fencing_token: known.next_fencing_token(), is_held });
-        // This call must not be short-circuited, because it also updates `version_seen`.
-        let has_new_holder_without_token = self.is_new_holder_without_token(known);
+        let has_new_holder_without_token = self.note_version_without_token(known);
         let has_changed_hands = has_new_holder_without_token || holder != self.holder;
         self.holder = holder;
         if has_changed_hands {
@@ -180,8 +179,9 @@ impl Contention {
         }
     }
 
-    /// Detects a new holder of a lock without fencing tokens: the version has changed too soon to be a heartbeat.
-    fn is_new_holder_without_token(&mut self, known: &Observation) -> bool {
+    /// Notes when the version of a lock without fencing tokens was first seen. Returns whether the lock has a new
+    /// holder: the version has changed too soon to be a heartbeat.
+    fn note_version_without_token(&mut self, known: &Observation) -> bool {
         let Some((record, since)) = known.held() else { return false };
         if record.fencing_token.is_some() {
             return false;

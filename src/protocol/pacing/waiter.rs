@@ -61,9 +61,9 @@ impl Waiter {
         client.was_held_since(self.arrived)
     }
 
-    /// Called when the head has no request due. Returns whether it should read anyway, because a later caller needs a
-    /// fresh read.
-    pub(crate) fn reads_for_other<E>(&mut self, client: &Client<'_, E>) -> bool {
+    /// Called when the head has no request due. If a later caller needs a fresh read, notes that the head's next read
+    /// is made for that caller, and returns `true`.
+    pub(crate) fn begin_read_for_other<E>(&mut self, client: &Client<'_, E>) -> bool {
         self.has_read_for_other = client.key.fresh_reads.is_due();
         self.has_read_for_other
     }
@@ -75,7 +75,7 @@ impl Waiter {
     /// the new caller goes first if the head's read was made for the new caller, or if the head is about to let other
     /// clients go first for longer than the new caller would. In both cases the new caller's deadline must be earlier
     /// than the head's, and at most [`MOST_PAUSE`] away.
-    pub(crate) fn yields_free_lock<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
+    pub(crate) fn yield_to_urgent_caller<E>(&mut self, end: Moment, client: &mut Client<'_, E>) -> bool {
         let has_read_for_other = std::mem::take(&mut self.has_read_for_other);
         let KnownKey { queue, fresh_reads, contention, .. } = client.key;
         let yields_until = contention.yields_until(end);
@@ -99,7 +99,7 @@ impl Waiter {
 
     /// Called when the head finds the lock free, but its caller is busy claiming another lock. Returns whether another
     /// waiter has become the head.
-    pub(crate) fn steps_aside<E>(&self, client: &mut Client<'_, E>) -> bool {
+    pub(crate) fn step_aside<E>(&self, client: &mut Client<'_, E>) -> bool {
         client.key.queue.step_aside(&mut client.all_keys.tickets)
     }
 
@@ -177,7 +177,7 @@ impl Waiter {
     }
 
     /// Called before the head sends a request. Returns whether overload has made another caller the head instead.
-    pub(crate) fn gives_way<E>(&self, client: &mut Client<'_, E>) -> bool {
+    pub(crate) fn give_way_if_overloaded<E>(&self, client: &mut Client<'_, E>) -> bool {
         client.key.queue.replace_head(&mut client.all_keys.tickets, client.now)
     }
 
