@@ -3,6 +3,7 @@
 
 mod clock;
 mod deadline;
+mod handshake;
 
 /// Loom's atomics, which the included files of the crate use instead of those of `std`.
 mod atomic {

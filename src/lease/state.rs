@@ -1,9 +1,11 @@
 //! What the keeper and the handles of one lease share: the deadline, the cancellation token and the work guards.
 
+mod handshake;
+
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::handshake::Handshake;
 use super::deadline::Deadline;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind};
@@ -29,8 +32,8 @@ pub(crate) struct LeaseState {
     deadline: Deadline,
     /// The last moment at which work may run after a forced end (R7).
     hard_deadline: AtomicU64,
-    /// When the cancellation token was fired; 0 before. This module reads this number instead of the [`UserToken`].
-    cancelled_at: AtomicU64,
+    /// The cancellation, the promises and the work. This module reads the cancellation here, not in the [`UserToken`].
+    handshake: Handshake,
     /// The parent of the cancellation tokens that users get.
     user_token: UserToken,
     /// The parent of the cancellation tokens for work that begins during the drain. It fires when validity ends.
@@ -39,8 +42,6 @@ pub(crate) struct LeaseState {
     at_risk: AtomicBool,
     /// The earliest moment at which the next heartbeat can count as late; 0 if the lease is renewed only on demand.
     overdue_at: AtomicU64,
-    /// Until when the lock has been [promised](Self::promise) to its user; 0 if never.
-    ensured_until: AtomicU64,
     /// The latest deadline that was too near for a [check](Self::check) because heartbeats were missing. It is 0 if
     /// there is none, or if a renewal has been published since.
     short_of: AtomicU64,
@@ -51,7 +52,6 @@ pub(crate) struct LeaseState {
     /// How often a shorter lease has moved the deadline earlier.
     lowered: AtomicU64,
     reason: OnceLock<EndReason>,
-    work_guards: AtomicUsize,
     work_ended_notify: Notify,
     /// The outcome of the release, and when the release was over.
     finished: OnceLock<(ReleaseOutcome, Moment)>,
@@ -110,18 +110,16 @@ impl LeaseState {
             clock_set_back: clock.total_set_back(),
             deadline: Deadline::new(held_until),
             hard_deadline: AtomicU64::new(held_until.nanos()),
-            cancelled_at: AtomicU64::new(0),
+            handshake: Handshake::default(),
             user_token: UserToken(CancellationToken::new()),
             drain_token: OnceLock::new(),
             at_risk: AtomicBool::new(false),
             overdue_at: AtomicU64::new(0),
-            ensured_until: AtomicU64::new(0),
             short_of: AtomicU64::new(0),
             release_changed: AtomicBool::new(false),
             given_up: AtomicBool::new(false),
             lowered: AtomicU64::new(0),
             reason: OnceLock::new(),
-            work_guards: AtomicUsize::new(0),
             work_ended_notify: Notify::new(),
             finished: OnceLock::new(),
             waiting: WakerSet::default(),
@@ -196,17 +194,14 @@ impl LeaseState {
 
     /// Records a [promise](Self::promise). The caller has checked that the lease is valid until `until`.
     pub(crate) fn keep_until(&self, until: Moment) -> Result<(), Shortfall> {
-        self.ensured_until.fetch_max(until.nanos(), Ordering::AcqRel);
+        self.handshake.promise(until);
         // I5: the keeper first fires the cancellation token, and then reads the promise. So either the keeper sees this
         // promise, or the next line sees the cancellation.
         if self.is_cancelled() { Err(Shortfall::Ending) } else { Ok(()) }
     }
 
     pub(super) fn ensured_until(&self) -> Option<Moment> {
-        // This is a read-modify-write instead of a load, so that a later `keep_until` sees all that the keeper has done
-        // before, including the cancellation.
-        let nanos = self.ensured_until.fetch_max(0, Ordering::AcqRel);
-        moment_unless_zero(nanos)
+        self.handshake.ensured_until()
     }
 
     /// Whether a check has failed because heartbeats are missing, and none has succeeded since.
@@ -379,8 +374,7 @@ impl LeaseState {
 
     /// Fires the cancellation token, so that work stops. A waker that panics affects only its own task.
     pub(crate) fn cancel(&self) {
-        let now = self.clock.now().nanos().max(1);
-        let _ = self.cancelled_at.compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
+        self.handshake.cancel(self.clock.now());
 
         // I5: a second caller fires the cancellation token too, because the first caller may not have got that far yet.
         self.user_token.cancel();
@@ -448,7 +442,7 @@ impl LeaseState {
 
     /// When the cancellation token was fired.
     pub(crate) fn cancelled_at(&self) -> Option<Moment> {
-        moment_unless_zero(self.cancelled_at.load(Ordering::Acquire))
+        self.handshake.cancelled_at()
     }
 
     /// Waits until the cancellation token has fired.
@@ -506,7 +500,7 @@ impl LeaseState {
 
     /// Whether work is in progress. The lease is not released meanwhile (I5).
     pub(crate) fn has_work(&self) -> bool {
-        self.work_guards.load(Ordering::Acquire) > 0
+        self.handshake.has_work()
     }
 
     /// Waits until a shorter lease moves the deadline earlier. Create this future before reading [`Self::remaining`],
@@ -520,11 +514,6 @@ impl LeaseState {
     pub(crate) fn work_ended(&self) -> tokio::sync::futures::Notified<'_> {
         self.work_ended_notify.notified()
     }
-}
-
-/// Decodes a moment from an atomic in which 0 means that there is none.
-fn moment_unless_zero(nanos: u64) -> Option<Moment> {
-    if nanos == 0 { None } else { Some(Moment::from_nanos(nanos)) }
 }
 
 /// Work that is polled one last time if it is dropped after the hard deadline. See [`LeaseState::poll_unguarded`].
@@ -570,7 +559,7 @@ pub(crate) struct WorkGuard(Arc<LeaseState>);
 
 impl WorkGuard {
     pub(crate) fn new(state: &Arc<LeaseState>) -> Self {
-        state.work_guards.fetch_add(1, Ordering::AcqRel);
+        state.handshake.begin_work();
         Self(Arc::clone(state))
     }
 }
@@ -583,8 +572,8 @@ impl Clone for WorkGuard {
 
 impl Drop for WorkGuard {
     fn drop(&mut self) {
-        let guards_before = self.0.work_guards.fetch_sub(1, Ordering::AcqRel);
-        if guards_before == 1 {
+        let was_last = self.0.handshake.end_work();
+        if was_last {
             // `notify_one` stores a permit, so the keeper, its only waiter, cannot miss it.
             self.0.work_ended_notify.notify_one();
         }

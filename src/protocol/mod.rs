@@ -36,7 +36,7 @@
 //! | versions are random | `src/lease/random.rs` |
 //! | a write has the holder's condition, and counts only with proof | `src/store`: `write.rs`, `format/expression.rs`, `transport/response_check.rs` |
 //! | a record is decoded as what it is | `src/store/format`: `record.rs`, `stamp.rs`, `lease_format.rs` |
-//! | users see the holder's deadline, and the release waits for their work | `src/lease`: `hold.rs`, `state.rs`, `deadline.rs` |
+//! | users see the holder's deadline, and the release waits for their work | `src/lease`: `hold.rs`, `state.rs`, `state/handshake.rs`, `deadline.rs` |
 //! | work is dropped in time | `src/elector/run.rs`, `src/lock/scope.rs`, `src/work.rs` |
 //!
 //! Fence records, release files, crash files and deleted records each add a driver in `src/lease`: `seal.rs`,
