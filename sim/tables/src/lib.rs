@@ -4,18 +4,19 @@
 //! Run these tests first after an edit of the protocol. They are a package of their own because cargo's compiler
 //! settings apply per package: the simulator needs full optimisation, and the tables need a quick, incremental build.
 
-#![cfg(test)]
-
+// The protocol and the timing are not under `cfg(test)`, because cargo-mutants skips such code.
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the published crate uses the rest")]
 #[path = "../../../src/protocol/mod.rs"]
 mod protocol;
 #[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
-#[allow(unexpected_cfgs, reason = "the published crate has the feature `serde`")]
 #[path = "../../../src/timing.rs"]
 mod timing;
 
+#[cfg(test)]
 #[allow(dead_code, reason = "the simulator uses the rest")]
 #[path = "../../src/client.rs"]
 mod client;
+#[cfg(test)]
 mod timing_table;
+#[cfg(test)]
 mod transitions;
