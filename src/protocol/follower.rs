@@ -357,7 +357,7 @@ impl Observation {
         self.is_doubtful
     }
 
-    pub(super) fn has_vanished(&self) -> bool {
+    pub(crate) fn has_vanished(&self) -> bool {
         self.has_vanished
     }
 
@@ -422,7 +422,7 @@ impl Observation {
 
     /// A number for the next acquisition of a lock, which all clients calculate alike: the next fencing token, or
     /// without fencing tokens a checksum of the last version.
-    pub(super) fn turn_number(&self) -> u64 {
+    pub(crate) fn turn_number(&self) -> u64 {
         let last_version = match &self.latest {
             Some(Latest::Record { observed, .. }) if observed.fencing_token.is_some() => {
                 return self.next_fencing_token();

@@ -144,3 +144,37 @@ fn periods_and_timeouts_are_shortened_to_fit_lease() {
     assert_eq!(periods, [200, 160, 80, 800].map(ms));
     assert_eq!((short.lease(), short.validity()), (timing.lease(), timing.validity()), "set by the caller");
 }
+
+#[test]
+fn configuration_file_names_a_profile_and_changes_its_values() {
+    let every_value = r#"{"lease_ms": 20000, "heartbeat_ms": 4000, "validity_ms": 15000, "operation_timeout_ms": 3000,
+        "attempt_timeout_ms": 700, "poll_ms": 600, "max_drift": 0.02}"#;
+    let custom = Timing::builder().lease(ms(20_000)).heartbeat(ms(4_000)).validity(ms(15_000));
+    let custom = custom.operation_timeout(ms(3_000)).attempt_timeout(ms(700)).poll(ms(600)).max_drift(0.02);
+
+    for (text, expected) in [
+        ("{}", Timing::builder()),
+        (r#"{"profile": "economy"}"#, Timing::economy().to_builder()),
+        (r#"{"profile": "default"}"#, Timing::default().to_builder()),
+        (r#"{"profile": "fast"}"#, Timing::fast().to_builder()),
+        (r#"{"profile": "aggressive"}"#, Timing::aggressive().to_builder()),
+        (r#"{"profile": "fast", "lease_ms": 6000}"#, Timing::fast().to_builder().lease(ms(6_000))),
+        (r#"{"lease_ms": 6000}"#, Timing::builder().lease(ms(6_000))),
+        (every_value, custom),
+    ] {
+        let timing: Timing = serde_json::from_str(text).expect(text);
+        assert_eq!(Ok(timing), expected.build(), "{text}");
+    }
+}
+
+#[test]
+fn configuration_file_with_unsafe_or_misspelled_settings_is_refused() {
+    for (text, expected) in [
+        (r#"{"validity_ms": 10000}"#, "shorten the validity or lengthen the lease"),
+        (r#"{"lease": 6000}"#, "unknown field `lease`"),
+        (r#"{"profile": "slow"}"#, "unknown variant `slow`"),
+    ] {
+        let message = serde_json::from_str::<Timing>(text).expect_err(text).to_string();
+        assert!(message.contains(expected), "{text}: {message}");
+    }
+}

@@ -17,14 +17,18 @@ mod follower;
 mod heartbeats;
 mod holder;
 mod instructions;
+mod late_releases;
+mod leftovers;
 mod observations;
 mod oracle;
+mod poll_requests;
 mod poll_schedule;
 mod responses;
 mod restart;
 mod retry;
 mod script;
 mod seal;
+mod sending;
 mod term;
 
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! The steps of a [`Campaign`] after each input, especially after the inputs that the simulator never produces.
 
+mod passing_on;
+
 use super::*;
 use crate::client::{Failed, LOCK, Memory, policy, version_at};
 use crate::timing::Timing;

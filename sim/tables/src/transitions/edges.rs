@@ -43,6 +43,57 @@ fn only_claims_without_record_may_create_one() {
     assert!(!given_up.begin(SentAt(at(20)), version("r")).or_absent, "a release creates nothing");
 }
 
+/// R7: the release has overtaken the claim that creates the record. It leaves a released record with the claim's fencing
+/// token, which refuses that claim.
+#[test]
+fn release_that_finds_no_record_creates_a_released_one() {
+    let claim = creation(&[]).begin(SentAt(at(0)), version("a"));
+    assert_eq!((claim.or_absent, claim.withdrawn_fencing_token), (true, None));
+
+    let overtaken = [Send(0, "a"), WorkEnded(20), Send(20, "r"), Refused(30, ReadResult::Absent)];
+    let mut holder = creation(&overtaken);
+    assert_eq!(holder.step(at(30)), Step::Send);
+    let release = holder.begin(SentAt(at(30)), version("s"));
+    assert_eq!((release.kind, release.or_absent, release.withdrawn_fencing_token), (WriteKind::Release, true, Some(1)));
+
+    let gone = Phase::Ended(ReleaseOutcome::AlreadyGone);
+    assert_eq!(after(&overtaken).phase(), gone, "a claim that replaces a version cannot create the record");
+}
+
+/// R7: a release is not repeated after the end of the lease, unless its refusal has shown which version to release.
+#[test]
+fn release_after_the_lease_is_repeated_only_for_an_own_version() {
+    let late_release = with(holding(), &[Send(H, "b"), Unknown(H + 10), WorkEnded(2 * L), Send(2 * L, "r")]);
+
+    let mut unanswered = after(&late_release);
+    assert_eq!(unanswered.step(at(2 * L + H)), Step::Idle, "only its response is awaited");
+
+    let mut refused = after(&with(late_release, &[Refused(2 * L + 10, record("b"))]));
+    assert_eq!(refused.step(at(2 * L + 10)), Step::Send);
+}
+
+/// R9: a claim that may be in the record has no reliable deadline after the clock went back.
+#[test]
+fn claim_is_taken_back_if_the_clock_goes_back_after_its_send() {
+    for (script, expected) in [(vec![], Phase::Claiming), (vec![Send(0, "a")], Phase::Releasing)] {
+        let mut holder = after(&script);
+        holder.clock_went_back(at(10));
+        assert_eq!(holder.phase(), expected, "{script:?}");
+    }
+}
+
+/// R4: no response can show a version that was overwritten before its write was sent, unless somebody has restored it.
+#[test]
+fn version_that_returns_after_a_read_ends_the_lease() {
+    let in_flight = [Send(H, "b"), Unknown(H + 10), Send(H + 700, "c"), Unknown(H + 710), Send(H + 1_400, "d")];
+    let now = H + 1_500;
+    let restored = [Renew(now), Read(now, Some(record("d"))), Send(now, "e"), Refused(now + 10, record("a"))];
+
+    let holder = after(&with(with(holding(), &in_flight), &restored));
+
+    assert_eq!(holder.phase(), Phase::Lost(Loss::TakenOver));
+}
+
 /// A claim is repeated if a response shows the record that the claim expects. After a read it is repeated at once, and
 /// after a refusal only after a pause.
 #[test]
@@ -124,6 +175,7 @@ fn no_write_is_sent_during_a_read() {
     let mut holder = after(&with(holding(), &three_failed_writes(H)));
     assert_eq!(holder.step(at(H + 2_800)), Step::Read);
     holder.begin_read();
+    assert!(holder.awaits_read());
     assert_eq!(holder.step(at(H + 2_801)), Step::Wait(at(V)));
     holder.on_read(Some(&record("a")), at(H + 2_810), 0.0);
     assert_eq!(holder.step(at(H + 2_810)), Step::Send);
@@ -303,6 +355,9 @@ fn writes_announce_heartbeat_interval_and_planned_end() {
     leaving.respond(&Response::Applied, H + 10, 0.0);
     leaving.resign();
     assert_eq!(plan(&mut leaving, 2 * H).ending, Some(Duration::ZERO), "while work drains");
+
+    let mut resigned = after(&with(holding(), &[In::Resign]));
+    assert_eq!(plan(&mut resigned, H).ending, Some(Duration::ZERO), "a drain that was not announced");
 }
 
 /// An announced end is due when every follower has read the announcement, but after the maximum notice at the latest.

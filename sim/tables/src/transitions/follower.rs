@@ -218,3 +218,34 @@ fn record_that_comes_back_after_its_own_deletion_is_free() {
         assert_eq!(known.claimable(at(100), Absence::Free).is_some(), is_free, "{name}");
     }
 }
+
+/// A client claims an unknown key without a read, and reads with strong consistency where releases delete the record.
+#[test]
+fn record_has_vanished_only_if_it_was_seen_before_it_was_absent() {
+    use ReadResult::Absent;
+
+    for (what, history, is_unknown, has_vanished) in [
+        ("never read", vec![], true, false),
+        ("absent from the start", vec![(100, Absent)], false, false),
+        ("released in place", vec![(100, record("x")), (200, released("y"))], false, false),
+        ("deleted", vec![(100, record("x")), (200, Absent)], false, true),
+        ("deleted, and created again", vec![(100, record("x")), (200, Absent), (300, record("y"))], false, true),
+    ] {
+        let known = observation(&history);
+        assert_eq!((known.is_unknown(), known.has_vanished()), (is_unknown, has_vanished), "{what}");
+    }
+}
+
+/// Clients leave some turns of a lock to distant clients, so all must number the turns alike, from the record alone.
+#[test]
+fn turns_are_numbered_by_the_fencing_token_or_else_by_the_version() {
+    let turn = |history: &[(u64, ReadResult)]| observation(history).turn_number();
+    let unfenced = |name| ReadResult::Record(ObservedRecord { fencing_token: None, ..observed(name) });
+
+    assert_eq!(turn(&[(100, record("x"))]), 5, "the fencing token that the next holder gets");
+
+    let after_x = turn(&[(100, unfenced("x"))]);
+    assert_ne!(turn(&[(100, unfenced("y"))]), after_x, "another version");
+    assert_eq!(turn(&[(100, unfenced("w")), (200, unfenced("x"))]), after_x, "a client that has watched for longer");
+    assert_eq!(turn(&[(100, unfenced("x")), (200, ReadResult::Absent)]), after_x, "a client that saw the deletion");
+}

@@ -144,3 +144,45 @@ fn only_ready_candidates_accept_nominations() {
     let accepts_from = (0..40_000).step_by(1_000).find(|time| accepts_at(*time, &waits, nominated.clone()));
     assert_eq!(accepts_from, Some(30_000));
 }
+
+/// The held record `old` after `pauses` pauses. If `is_paused`, the last of them is not over.
+fn paused_times(pauses: u64, is_paused: bool) -> ObservedRecord {
+    let pause = is_paused.then(Instruction::default);
+    instructed("old", Instructions { pause, pauses, ..Instructions::default() })
+}
+
+/// A claim carries this count. If it included a current pause, a late copy of the claim would pass after the resume.
+#[test]
+fn only_pauses_that_are_over_are_counted() {
+    let mut known = Observation::default();
+    for (what, seen, expected) in [
+        ("never paused", observed("old"), (false, 0)),
+        ("the first pause", paused_times(1, true), (true, 0)),
+        ("resumed twice", paused_times(2, false), (false, 2)),
+        ("the third pause", paused_times(3, true), (true, 2)),
+        ("a record without the count", observed("old"), (false, 2)),
+    ] {
+        known.observe(ReadResult::Record(seen), SentAt(at(0)), ReceivedAt(at(0)), Consistency::Strong);
+        assert_eq!((known.is_paused(), known.ended_pauses()), expected, "{what}");
+    }
+}
+
+/// I11: the candidate has seen two pauses end, and its claim is refused although the version is the expected one.
+#[test]
+fn claim_ends_at_any_pause_that_its_candidate_has_not_seen_end() {
+    for (what, seen, expected) in [
+        ("no further pause", paused_times(2, false), Phase::Claiming),
+        ("an older count", paused_times(1, false), Phase::Claiming),
+        ("a further pause", paused_times(3, true), Phase::Refused),
+        ("a further pause, and its resume", paused_times(3, false), Phase::Refused),
+        ("a pause that was not counted", paused_times(2, true), Phase::Refused),
+    ] {
+        let mut holder = after(&[]);
+        *holder = Holder::clone(&holder).after_pauses(2);
+        let claim = holder.begin(SentAt(at(0)), version("a"));
+        assert_eq!(claim.pauses, 2);
+
+        holder.respond(&Response::Refused(ReadResult::Record(seen)), 10, 0.0);
+        assert_eq!(holder.phase(), expected, "{what}");
+    }
+}

@@ -479,6 +479,7 @@ fn unresponsive_work_is_confirmed_before_term_ends() {
         ("once", vec![(2_010, Time), (3_009, Time)], vec![]),
         ("twice", vec![(2_010, Time), (3_010, Time)], vec![(3_010, cancel)]),
         ("not yet", vec![(2_009, Time), (3_008, Time)], vec![]),
+        ("many steps within the timeout", vec![(100, Time), (1_100, Time), (2_009, Time)], vec![]),
         ("after a pause", vec![(7_000, Time), (7_100, WatchdogFed), (7_900, Time)], vec![]),
         (
             "paused before it was confirmed",
