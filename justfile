@@ -18,10 +18,6 @@ fix:
     cargo fmt
     cargo clippy --workspace --fix --allow-dirty --all-targets --all-features
 
-# Three processes compete for leadership on the embedded engine: one is killed, one stopped, one frozen.
-demo:
-    cargo run --example singleton_scheduler
-
 # Takes the pictures of the pages and of `top` again.
 pictures:
     .ci/pages --pictures docs/images
@@ -41,10 +37,6 @@ rollout $COMMIT="":
 # Runs the templates on real systemd, Docker and Kubernetes, each in namespaces of its own, and on MiniStack.
 platforms *NAMES:
     CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}" .ci/platforms {{NAMES}}
-
-# Runs the tests that wait in real time or need the machine for themselves; `cargo test` leaves them out.
-real-time *FLAGS:
-    cargo test --test stress -- --skip starved {{FLAGS}}
 
 # Holds many locks with one client in real time. For a thousand locks: `just load 1000 60 --release`.
 load LOCKS="200" SECONDS="60" *FLAGS:
@@ -90,7 +82,7 @@ release-check $VERSION:
 observability:
     CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}" .ci/observability
 
-# Runs the five fuzz targets (durations, records, errors, settings, crontabs), SECONDS each, guided by coverage.
+# Runs the five fuzz targets (durations, records, errors, settings, crontabs), SECONDS each, guided by coverage. CI runs it weekly.
 fuzz SECONDS="60":
     .ci/fuzz {{SECONDS}}
 
@@ -134,7 +126,7 @@ mutants *NAMES:
     cargo run --release -p dynamo-elector-sim --features mutants -- mutants
     .ci/mutants {{NAMES}}
 
-# Changes the protocol and the timing in many small ways; the tables must notice each. An hour.
+# Changes the code that decides mutual exclusion in many small ways; the tables must notice each. Half an hour.
 cargo-mutants *FLAGS:
     .ci/cargo-mutants {{FLAGS}}
 

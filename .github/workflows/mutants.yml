@@ -12,7 +12,7 @@ permissions:
   contents: read
 
 jobs:
-  drivers:
+  mutants:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -20,4 +20,5 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
-      - run: .ci/mutants
+      - uses: ./.github/actions/just
+      - run: just mutants
