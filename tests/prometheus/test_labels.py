@@ -1,4 +1,4 @@
-"""Runs the manual's commands that add and remove a label, and tests the files that they leave: test_labels.py PROMTOOL"""
+"""Runs the manual's commands that add and remove a label, and tests their results: test_labels.py PROMTOOL"""
 
 import json
 import re
