@@ -2,6 +2,7 @@
 
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
 
+pub mod caller;
 pub mod fixture;
 pub mod fleet;
 pub mod roles;

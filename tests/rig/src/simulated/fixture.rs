@@ -17,29 +17,35 @@ use dynamo_elector::testing::Faults;
 use dynamo_elector::{Embedded, FencingTokens, LockClient, LockClientBuilder};
 use futures::future::LocalBoxFuture;
 
+use super::caller::Caller;
 use super::roles::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
 
 /// A process that campaigns.
+#[track_caller]
 pub fn candidate() -> Setup {
     Setup::new(&CANDIDATE)
 }
 
 /// A process that campaigns and runs scheduled jobs.
+#[track_caller]
 pub fn scheduler() -> Setup {
     Setup::new(&SCHEDULER)
 }
 
 /// A process that only reads who leads.
+#[track_caller]
 pub fn observer() -> Setup {
     Setup::new(&OBSERVER)
 }
 
 /// A process that takes locks.
+#[track_caller]
 pub fn lock_user() -> Setup {
     Setup::new(&LOCK_USER)
 }
 
 /// An administrator, who may also list all locks.
+#[track_caller]
 pub fn admin() -> Setup {
     Setup::new(&ADMIN)
 }
@@ -51,11 +57,18 @@ pub struct Setup {
     engine: Option<Embedded>,
     faults: Faults,
     seed: u64,
+    caller: Caller,
 }
 
 impl Setup {
+    #[track_caller]
     fn new(role: &'static Role) -> Self {
-        Self { role, engine: None, faults: Faults::none(), seed: 1 }
+        Self { role, engine: None, faults: Faults::none(), seed: 1, caller: Caller::capture() }
+    }
+
+    /// Makes failures name `caller`, for helpers that build clients on behalf of a test.
+    pub(super) fn called_from(self, caller: Caller) -> Self {
+        Self { caller, ..self }
     }
 
     /// On an existing engine instead of a new one.
@@ -75,17 +88,17 @@ impl Setup {
 
     /// Builds the client with changed settings.
     pub async fn with(self, change: impl FnOnce(LockClientBuilder) -> LockClientBuilder) -> TestClient {
-        let Self { role, engine, faults, seed } = self;
-        let engine = engine.unwrap_or_else(|| Embedded::in_memory().unwrap());
+        let Self { role, engine, faults, seed, caller } = self;
+        let engine = engine.unwrap_or_else(|| caller.expect(Embedded::in_memory(), "start the engine"));
         let settings = plain(&engine, &faults).create_table().owner(format!("node-{seed}")).simulated(seed);
-        let locks = change(settings).build().await.unwrap();
-        TestClient { engine, faults, locks, role, _not_send: PhantomData }
+        let locks = caller.expect(change(settings).build().await, "build the client");
+        TestClient { engine, faults, locks, role, created_at: caller, _not_send: PhantomData }
     }
 
     /// Builds two clients of one engine, with the seeds 1 and 2.
     pub async fn pair(self) -> [TestClient; 2] {
         let one = self.await;
-        let two = one.peer(2).await;
+        let two = one.peer(2).called_from(one.created_at).await;
         [one, two]
     }
 }
@@ -100,10 +113,15 @@ impl IntoFuture for Setup {
 }
 
 /// An engine with the lock table.
-pub async fn table() -> Embedded {
-    let engine = Embedded::in_memory().unwrap();
-    drop(plain(&engine, &Faults::none()).create_table().build().await.unwrap());
-    engine
+#[track_caller]
+pub fn table() -> impl Future<Output = Embedded> {
+    let caller = Caller::capture();
+    async move {
+        let engine = caller.expect(Embedded::in_memory(), "start the engine");
+        let settings = plain(&engine, &Faults::none()).create_table();
+        caller.expect(settings.build().await, "create the table");
+        engine
+    }
 }
 
 /// A client with the fewest settings, as in production: it does not create its table.
@@ -124,12 +142,14 @@ pub struct TestClient {
     pub faults: Faults,
     locks: LockClient,
     role: &'static Role,
+    created_at: Caller,
     /// The client stays in its test. In another task nobody would notice that its destructor panics.
     _not_send: PhantomData<*const ()>,
 }
 
 impl TestClient {
     /// Another client of the same role on the same engine, with its own network.
+    #[track_caller]
     pub fn peer(&self, seed: u64) -> Setup {
         Setup::new(self.role).on(&self.engine).seed(seed)
     }
@@ -149,7 +169,7 @@ impl Drop for TestClient {
         self.locks.fail_keeper();
         // A second panic would abort all tests.
         if !std::thread::panicking() {
-            self.role.check(&self.faults);
+            self.role.check_for(self.created_at, &self.faults);
         }
     }
 }

@@ -10,8 +10,9 @@ use dynamo_elector::shards::{Shard, ShardsBuilder};
 use dynamo_elector::testing::{ScriptedGroup, ScriptedMember};
 use tokio::time::Instant;
 
-use super::support::{sleep, slow, within};
-use crate::exclusion::{Hold, assert_exclusive};
+use super::caller::Caller;
+use super::support::{drop_after, sleep, slow};
+use crate::exclusion::{Hold, violations};
 
 #[derive(Default)]
 pub struct Journal {
@@ -69,15 +70,19 @@ impl Drop for Working {
 pub struct Fleet {
     group: ScriptedGroup,
     journal: Arc<Mutex<Journal>>,
+    created_at: Caller,
 }
 
 impl Fleet {
     /// Work takes 100 ms to drain.
-    pub async fn new() -> Self {
-        Self::draining_for(100).await
+    #[track_caller]
+    pub fn new() -> impl Future<Output = Self> {
+        Self::draining_for(100)
     }
 
-    pub async fn draining_for(millis: u64) -> Self {
+    #[track_caller]
+    pub fn draining_for(millis: u64) -> impl Future<Output = Self> {
+        let caller = Caller::capture();
         let journal = Arc::new(Mutex::default());
         let shared = Arc::clone(&journal);
         let work = move |shard| {
@@ -88,24 +93,45 @@ impl Fleet {
                 Ok(())
             }
         };
-        Self { group: ScriptedGroup::new("g", work).await.unwrap(), journal }
+
+        async move {
+            let group = caller.expect(ScriptedGroup::new("g", work).await, "create the group");
+            Self { group, journal, created_at: caller }
+        }
     }
 
-    pub async fn start(&self, settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send) -> ScriptedMember {
-        let member = self.join(settings).await.unwrap();
+    #[track_caller]
+    pub fn start(
+        &self,
+        settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send,
+    ) -> impl Future<Output = ScriptedMember> {
+        self.start_for(Caller::capture(), settings)
+    }
+
+    async fn start_for(
+        &self,
+        caller: Caller,
+        settings: impl FnOnce(ShardsBuilder) -> ShardsBuilder + Send,
+    ) -> ScriptedMember {
+        let member = caller.expect(self.join(settings).await, "start a member");
         member.faults().set(|_| slow(5, 5));
         member
     }
 
     /// Starts members in quick succession, and waits until the group has settled.
-    pub async fn members<const N: usize>(&self, count: u32) -> [ScriptedMember; N] {
-        let mut members = Vec::new();
-        for _ in 0..N {
-            members.push(self.start(|member| member.count(count)).await);
-            sleep(137).await;
+    #[track_caller]
+    pub fn members<const N: usize>(&self, count: u32) -> impl Future<Output = [ScriptedMember; N]> {
+        let caller = Caller::capture();
+        async move {
+            let mut members = Vec::new();
+            for _ in 0..N {
+                members.push(self.start_for(caller, |member| member.count(count)).await);
+                sleep(137).await;
+            }
+
+            caller.expect(self.settle().await, "wait until the group has settled");
+            members.try_into().unwrap()
         }
-        self.settle().await.unwrap();
-        members.try_into().unwrap()
     }
 
     pub fn journal(&self) -> MutexGuard<'_, Journal> {
@@ -120,12 +146,21 @@ impl Fleet {
     }
 
     /// The shards of each member once the group has settled, in ascending order. All of them run.
-    pub async fn shares(&self) -> Vec<usize> {
-        self.settle().await.unwrap();
-        let mut shares: Vec<usize> = self.admin().status().await.unwrap().members.iter().map(|it| it.shards).collect();
-        shares.sort_unstable();
-        assert_eq!(self.journal().running, shares.iter().sum::<usize>());
-        shares
+    #[track_caller]
+    pub fn shares(&self) -> impl Future<Output = Vec<usize>> {
+        let caller = Caller::capture();
+        async move {
+            caller.expect(self.settle().await, "wait until the group has settled");
+            let status = caller.expect(self.admin().status().await, "read the status of the group");
+            let mut shares: Vec<usize> = status.members.iter().map(|member| member.shards).collect();
+            shares.sort_unstable();
+
+            let running = self.journal().running;
+            if running != shares.iter().sum::<usize>() {
+                caller.fail(format_args!("the members own {shares:?} shards, but the work of {running} is running"));
+            }
+            shares
+        }
     }
 }
 
@@ -139,18 +174,31 @@ impl Deref for Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            self.journal().holds.values().for_each(|holds| assert_exclusive(holds));
+        // A second panic would abort all tests.
+        if std::thread::panicking() {
+            return;
+        }
+
+        let found: Vec<_> = self.journal().holds.values().flat_map(|holds| violations(holds)).collect();
+        if !found.is_empty() {
+            let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
+            self.created_at.fail(format_args!("a shard of this group was not exclusive:\n{}", lines.join("\n")));
         }
     }
 }
 
 /// Waits for at most two minutes.
-pub async fn until(holds: impl Fn() -> bool) {
-    within(120_000, async {
-        while !holds() {
-            sleep(10).await;
+#[track_caller]
+pub fn until(holds: impl Fn() -> bool) -> impl Future<Output = ()> {
+    let caller = Caller::capture();
+    async move {
+        let wait = async {
+            while !holds() {
+                sleep(10).await;
+            }
+        };
+        if drop_after(120_000, wait).await.is_none() {
+            caller.fail("the condition was still false after 120 s");
         }
-    })
-    .await;
+    }
 }

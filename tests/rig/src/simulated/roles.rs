@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use dynamo_elector::testing::Faults;
 
+use super::caller::Caller;
 use policy::{Grant, Policy, Request};
 use recorder::{iam_requests, sent};
 
@@ -42,14 +43,21 @@ fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
     things.into_iter().map(|thing| format!("\n  {}", thing.to_string())).collect()
 }
 
-fn assert_granted<'a>(policy: &Policy, requests: impl IntoIterator<Item = &'a Request>) {
-    let denied: Vec<&Request> = requests.into_iter().filter(|request| policy.granted(request).is_empty()).collect();
-    assert!(denied.is_empty(), "sent, but not granted:{}", lines(denied));
+fn assert_granted(policy: &Policy, requests: &BTreeSet<Request>, caller: Caller) {
+    let denied: Vec<&Request> = requests.iter().filter(|request| policy.granted(request).is_empty()).collect();
+    if !denied.is_empty() {
+        caller.fail(format_args!("the IAM policy of the client's role denies these requests:{}", lines(denied)));
+    }
 }
 
 impl Role {
     /// Checks the requests of a test's client.
+    #[track_caller]
     pub fn check(&self, client: &Faults) {
+        self.check_for(Caller::capture(), client);
+    }
+
+    pub(super) fn check_for(&self, caller: Caller, client: &Faults) {
         let mut sent = sent(client);
         // The fixture creates the table through the client. In production that is the administrator's task.
         sent.retain(|request| request.action != "CreateTable");
@@ -59,16 +67,17 @@ impl Role {
             Request { key, ..request }
         };
         let sent: BTreeSet<Request> = sent.into_iter().map(with_own_key).collect();
-        assert_granted(&Policy::all(self.policies), &sent);
+        assert_granted(&Policy::all(self.policies), &sent, caller);
     }
 
     /// Checks that the requests of the role's scenario are granted, and need every grant.
+    #[track_caller]
     pub fn check_scenario(&self, clients: &[Faults]) {
         // With the exact name of a lock, because a pattern would also match the keys beside it.
         let exact: Vec<String> = self.policies.iter().map(|policy| policy.replace("reports/*", self.key)).collect();
         let policy = Policy::all(&exact);
         let sent: BTreeSet<Request> = clients.iter().flat_map(sent).collect();
-        assert_granted(&policy, &sent);
+        assert_granted(&policy, &sent, Caller::capture());
         let used: BTreeSet<Grant> = sent.iter().flat_map(|request| policy.granted(request)).collect();
         let unused = policy.grants().into_iter().filter(|grant| !used.contains(grant));
         let unused: Vec<String> = unused.map(|grant| format!("{grant:?}")).collect();

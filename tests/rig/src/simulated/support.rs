@@ -19,6 +19,8 @@ use dynamo_elector::{Elector, Embedded, Error, ErrorKind, Leadership, ReleaseOut
 use metrics_exporter_prometheus::PrometheusRecorder;
 use tokio::task::JoinHandle;
 
+use super::caller::Caller;
+
 pub type Item = HashMap<String, AttributeValue>;
 
 pub fn text(text: &str) -> AttributeValue {
@@ -34,14 +36,20 @@ pub fn bytes(bytes: impl Into<Vec<u8>>) -> AttributeValue {
 }
 
 /// Puts a whole item, as third-party clients do. An existing item is replaced.
-pub async fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) {
-    let put = engine.client().put_item().table_name("locks");
-    item.iter().fold(put, |put, (name, value)| put.item(*name, value.clone())).send().await.unwrap();
+#[track_caller]
+pub fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) -> impl Future<Output = ()> {
+    let item = item.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+    restore(engine, item)
 }
 
 /// Puts a whole item back, as a restored backup would.
-pub async fn restore(engine: &Embedded, item: Item) {
-    engine.client().put_item().table_name("locks").set_item(Some(item)).send().await.unwrap();
+#[track_caller]
+pub fn restore(engine: &Embedded, item: Item) -> impl Future<Output = ()> {
+    let caller = Caller::capture();
+    async move {
+        let put = engine.client().put_item().table_name("locks").set_item(Some(item));
+        caller.expect(put.send().await, "put the item");
+    }
 }
 
 /// An intact record of a third-party client, under the key `job`.
@@ -55,41 +63,66 @@ pub fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)>
 }
 
 /// The item as stored in the table.
-pub async fn raw(engine: &Embedded, key: &str) -> Option<Item> {
-    let get = engine.client().get_item().table_name("locks").key("key", text(key)).consistent_read(true);
-    get.send().await.unwrap().item
+#[track_caller]
+pub fn raw(engine: &Embedded, key: &str) -> impl Future<Output = Option<Item>> {
+    let caller = Caller::capture();
+    async move {
+        let get = engine.client().get_item().table_name("locks").key("key", text(key)).consistent_read(true);
+        caller.expect(get.send().await, &format!("read the item {key:?}")).item
+    }
 }
 
 /// One attribute of the item under `job`.
-pub async fn attribute(engine: &Embedded, name: &str) -> Option<AttributeValue> {
-    raw(engine, "job").await.unwrap().remove(name)
+#[track_caller]
+pub fn attribute(engine: &Embedded, name: &str) -> impl Future<Output = Option<AttributeValue>> {
+    let caller = Caller::capture();
+    let read = raw(engine, "job");
+    async move {
+        match read.await {
+            Some(mut item) => item.remove(name),
+            None => caller.fail(format_args!("could not read {name}: the table has no item \"job\"")),
+        }
+    }
 }
 
-pub async fn delete(engine: &Embedded, key: &str) {
-    engine.client().delete_item().table_name("locks").key("key", text(key)).send().await.unwrap();
+#[track_caller]
+pub fn delete(engine: &Embedded, key: &str) -> impl Future<Output = ()> {
+    let caller = Caller::capture();
+    async move {
+        let delete = engine.client().delete_item().table_name("locks").key("key", text(key));
+        caller.expect(delete.send().await, &format!("delete the item {key:?}"));
+    }
 }
 
+#[track_caller]
 pub fn body(call: &Call) -> serde_json::Value {
-    serde_json::from_str(&call.body).unwrap()
+    match serde_json::from_str(&call.body) {
+        Ok(body) => body,
+        Err(error) => panic!("the body of {call:?} is not JSON: {error}"),
+    }
 }
 
 /// The key in a request.
+#[track_caller]
 pub fn key_of(call: &Call) -> String {
     body(call)["Key"]["key"]["S"].as_str().unwrap_or_default().to_owned()
 }
 
 /// The requests since `from`.
+#[track_caller]
 pub fn since(faults: &Faults, from: usize) -> Vec<Call> {
     faults.calls()[from..].iter().map(|(call, _)| call.clone()).collect()
 }
 
 /// The value of a placeholder in a request.
+#[track_caller]
 pub fn value(call: &Call, placeholder: &str) -> Option<serde_json::Value> {
     body(call)["ExpressionAttributeValues"].get(placeholder).cloned()
 }
 
 /// Whether a request is a real claim, and no write to the history. (A standby checks its write permission with a claim of token 0, which always
 /// fails.)
+#[track_caller]
 pub fn claims(call: &Call) -> bool {
     call.operation == "UpdateItem"
         && !key_of(call).ends_with("#terms")
@@ -146,26 +179,39 @@ pub async fn drop_after<T>(length: u64, work: impl IntoFuture<Output = T>) -> Op
 }
 
 /// Waits for `work` for at most `bound` milliseconds, and fails if it hangs.
-pub async fn within<F: IntoFuture>(bound: u64, work: F) -> F::Output {
-    tokio::time::timeout(millis(bound), work.into_future()).await.expect("it hangs")
+#[track_caller]
+pub fn within<F: IntoFuture>(bound: u64, work: F) -> impl Future<Output = F::Output> {
+    Caller::capture().within(bound, work)
 }
 
 /// Polls `work` once and drops it.
-pub async fn poll_once<T>(work: impl IntoFuture<Output = T>) {
-    let mut work = Box::pin(work.into_future());
-    assert!(futures::poll!(&mut work).is_pending(), "it completed before it was dropped");
+#[track_caller]
+pub fn poll_once<T>(work: impl IntoFuture<Output = T>) -> impl Future<Output = ()> {
+    let caller = Caller::capture();
+    async move {
+        let mut work = Box::pin(work.into_future());
+        if futures::poll!(&mut work).is_ready() {
+            caller.fail("the future finished at its first poll, so the test could not cancel it");
+        }
+    }
 }
 
 /// The kind of the error. Also checks that its message is useful and has one line.
+#[track_caller]
 pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
-    let error = result.unwrap_err();
+    let error = result.expect_err("expected an error, but the call returned");
+
     let message = error.to_string();
-    assert!(message.len() > 20 && !message.contains('\n'), "{message:?} is not useful");
+    assert!(message.len() > 20, "the error message is too short to be useful: {message:?}");
+    assert!(!message.contains('\n'), "the error message has more than one line: {message:?}");
+
     error.kind()
 }
 
 /// Each seed has its own runtime in simulated time, so that nothing is left over from another seed.
 pub fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output {
+    // The test harness shows this line only if the test fails. The last such line has the failing seed.
+    println!("starting seed {seed}");
     // The SDK jitters its retries with this generator.
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -182,6 +228,7 @@ impl Service for Idle {
 }
 
 /// The same client, with `carry` between it and its store. `carry` forwards a request or responds itself.
+#[track_caller]
 pub fn between<F>(client: &Client, forward: F) -> Client
 where
     F: Fn(HttpRequest, &SharedHttpConnector) -> HttpConnectorFuture + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! Workers that want one lock, and what they cost.
+//! Workers that contend for one lock, and the requests that they send.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -7,51 +7,81 @@ use dynamo_elector::LockClient;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::caller::Caller;
 use super::fixture::{TestClient, lock_user, table};
-use super::support::{sleep, slow, within};
+use super::support::{sleep, slow};
 
-/// Clients of one table, with this round trip in milliseconds.
-pub async fn clients(count: u64, round_trip: u64) -> Vec<TestClient> {
-    let (engine, mut clients) = (table().await, Vec::new());
-    for seed in 1..=count {
-        let client = lock_user().on(&engine).seed(seed).await;
-        if round_trip > 0 {
-            client.faults.set(move |_| slow(round_trip / 2, round_trip / 2));
+/// Builds `count` clients of one table. Each of their requests takes `round_trip` milliseconds.
+#[track_caller]
+pub fn clients(count: u64, round_trip: u64) -> impl Future<Output = Vec<TestClient>> {
+    let caller = Caller::capture();
+    let table = table();
+    async move {
+        let engine = table.await;
+        let mut clients = Vec::new();
+        for seed in 1..=count {
+            let client = lock_user().called_from(caller).on(&engine).seed(seed).await;
+            if round_trip > 0 {
+                client.faults.set(move |_| slow(round_trip / 2, round_trip / 2));
+            }
+            clients.push(client);
         }
-        clients.push(client);
+        clients
     }
-    clients
 }
 
-/// The reads and the writes of these clients so far.
+/// The number of reads and the number of writes that these clients have sent so far.
 pub fn requests(clients: &[TestClient]) -> (usize, usize) {
     let calls: Vec<_> = clients.iter().flat_map(|client| client.faults.calls()).collect();
     let count = |operation| calls.iter().filter(|(call, _)| call.operation == operation).count();
     (count("GetItem"), count("UpdateItem"))
 }
 
-/// Holds the lock for `hold` milliseconds, and returns the fencing token.
-pub async fn turn(locks: &LockClient, hold: u64) -> u64 {
-    let lock = locks.acquire("job").await.unwrap();
-    let token = lock.fencing_token().unwrap();
-    sleep(hold).await;
-    lock.release().await.unwrap();
-    token
+/// Acquires the lock `job`, holds it for `hold` milliseconds and releases it. Returns the fencing token.
+#[track_caller]
+pub fn turn(locks: &LockClient, hold: u64) -> impl Future<Output = u64> {
+    let caller = Caller::capture();
+    async move {
+        let lock = caller.expect(locks.acquire("job").await, "acquire the lock");
+        let token = caller.expect(lock.fencing_token(), "get the fencing token");
+        sleep(hold).await;
+        caller.expect(lock.release().await, "release the lock");
+        token
+    }
 }
 
-/// Workers, spread over the clients, loop until they have had `total` turns. Returns the turns of each, and the time.
-pub async fn loops(clients: &[TestClient], workers: usize, hold: u64, total: u32) -> (Vec<u32>, Duration) {
-    let (start, turns, in_use) = (Instant::now(), RefCell::new(vec![0; workers]), Cell::new(false));
-    let work = async |worker: usize| {
-        while turns.borrow().iter().sum::<u32>() < total {
-            let lock = clients[worker % clients.len()].acquire("job").await.unwrap();
-            assert!(!in_use.replace(true), "two holders");
-            turns.borrow_mut()[worker] += 1;
-            sleep(hold).await;
-            in_use.set(false);
-            lock.release().await.unwrap();
-        }
-    };
-    within(36_000_000, join_all((0..workers).map(work))).await;
-    (turns.take(), start.elapsed())
+/// Runs `workers` workers, spread evenly over the clients. Each worker repeatedly holds the lock `job` for `hold`
+/// milliseconds, until all workers together have had `total` turns.
+///
+/// Returns the number of turns of each worker, and the elapsed time.
+#[track_caller]
+pub fn loops(
+    clients: &[TestClient],
+    workers: usize,
+    hold: u64,
+    total: u32,
+) -> impl Future<Output = (Vec<u32>, Duration)> {
+    let caller = Caller::capture();
+    async move {
+        let start = Instant::now();
+        let turns = RefCell::new(vec![0; workers]);
+        let holder = Cell::new(None);
+
+        let work = async |worker: usize| {
+            let client = &clients[worker % clients.len()];
+            while turns.borrow().iter().sum::<u32>() < total {
+                let lock = caller.expect(client.acquire("job").await, "acquire the lock");
+                if let Some(other) = holder.replace(Some(worker)) {
+                    caller.fail(format_args!("worker {worker} acquired the lock while worker {other} held it"));
+                }
+                turns.borrow_mut()[worker] += 1;
+                sleep(hold).await;
+                holder.set(None);
+                caller.expect(lock.release().await, "release the lock");
+            }
+        };
+        caller.within(36_000_000, join_all((0..workers).map(work))).await;
+
+        (turns.take(), start.elapsed())
+    }
 }
