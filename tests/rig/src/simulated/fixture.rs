@@ -1,4 +1,4 @@
-//! How most tests begin: with a client of a role, on a new engine in simulated time.
+//! The set-up of most tests: a client with an IAM role, on a new embedded engine in simulated time.
 //!
 //! ```text
 //! let locks = lock_user().await;
@@ -6,8 +6,8 @@
 //! let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
 //! ```
 //!
-//! The role decides which requests a test may send. A client that is dropped at the end of its test fails the test if
-//! the role's policy in `iam/` does not grant every request that the client has sent.
+//! The role decides which requests a test may send. When a client is dropped, it checks its requests against the role's
+//! policy in `iam/`, and fails the test if the policy denies any of them.
 
 use std::future::IntoFuture;
 use std::marker::PhantomData;
@@ -71,17 +71,18 @@ impl Setup {
         Self { caller, ..self }
     }
 
-    /// On an existing engine instead of a new one.
+    /// Connects the client to an existing engine instead of a new one.
     pub fn on(self, engine: &Embedded) -> Self {
         Self { engine: Some(engine.clone()), ..self }
     }
 
-    /// The seed is also the number in the owner's name, `node-1`. Two clients of one engine need different ones.
+    /// Sets the seed of the client's random numbers, which is also the number in its owner name, such as `node-1`. Two
+    /// clients of one engine need different seeds.
     pub fn seed(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
 
-    /// On the network of another client, whose log then has the requests of both.
+    /// Sends the client's requests through `faults`. Clients that share a `Faults` also share its log of requests.
     pub fn faults(self, faults: &Faults) -> Self {
         Self { faults: faults.clone(), ..self }
     }
@@ -112,7 +113,7 @@ impl IntoFuture for Setup {
     }
 }
 
-/// An engine with the lock table.
+/// Starts an engine and creates the lock table.
 #[track_caller]
 pub fn table() -> impl Future<Output = Embedded> {
     let caller = Caller::capture();
@@ -124,26 +125,26 @@ pub fn table() -> impl Future<Output = Embedded> {
     }
 }
 
-/// A client with the fewest settings, as in production: it does not create its table.
+/// A builder with the fewest settings. As in production, the client does not create its table.
 pub fn plain(engine: &Embedded, faults: &Faults) -> LockClientBuilder {
     LockClient::builder(&engine.client_with_faults(faults), "locks").share_http_client(true).simulated(1)
 }
 
-/// A setting for [`Setup::with`].
+/// Makes a client keep its fencing tokens in a fence record. Pass this function to [`Setup::with`].
 pub fn fence_record(settings: LockClientBuilder) -> LockClientBuilder {
     settings.fencing_tokens(FencingTokens::FenceRecord)
 }
 
 /// A [`LockClient`] with its own network, and the engine that it reaches.
 ///
-/// A clone is a plain `LockClient`, for other tasks.
+/// Calling `clone` gives a plain `LockClient`, which can move to another task.
 pub struct TestClient {
     pub engine: Embedded,
     pub faults: Faults,
     locks: LockClient,
     role: &'static Role,
     created_at: Caller,
-    /// The client stays in its test. In another task nobody would notice that its destructor panics.
+    /// Keeps the client out of spawned tasks, where a panic of its destructor would not fail the test.
     _not_send: PhantomData<*const ()>,
 }
 
@@ -165,8 +166,9 @@ impl Deref for TestClient {
 
 impl Drop for TestClient {
     fn drop(&mut self) {
-        // No request may follow the check. So a test that still needs the client fails.
+        // Stopping the keeper ensures that the client's leases send no request after the check below.
         self.locks.fail_keeper();
+
         // A second panic would abort all tests.
         if !std::thread::panicking() {
             self.role.check_for(self.created_at, &self.faults);

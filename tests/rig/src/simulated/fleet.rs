@@ -1,4 +1,5 @@
-//! A group whose work keeps a journal. It fails its test if a shard had two owners, or a fencing token did not rise.
+//! A group of shard members whose work is recorded in a journal. When the group is dropped, it fails the test if a
+//! shard had two owners at once, or if a fencing token did not rise.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -14,59 +15,68 @@ use super::caller::Caller;
 use super::support::{drop_after, sleep, slow};
 use crate::exclusion::{Hold, violations};
 
+/// When the work of each shard started and stopped.
 #[derive(Default)]
 pub struct Journal {
-    /// The terms of each shard. Simulated time stands still between many events, so the clock is their number.
+    /// The terms of each shard. Many events happen at the same simulated time, so a term's bounds are event numbers.
     holds: BTreeMap<String, Vec<Hold<String>>>,
+    /// The number of starts and stops so far.
     events: u64,
     /// When the work of each shard last stopped.
     stopped: BTreeMap<String, Instant>,
+    /// The number of shards whose work is running.
     pub running: usize,
     pub starts: usize,
     pub last_start: Option<Instant>,
     pub last_reason: Option<EndReason>,
-    /// From the stop of a shard to its next start.
+    /// The longest time from the stop of a shard's work to its next start.
     pub longest_gap: Duration,
 }
 
-/// Exists for as long as the work of a shard.
-struct Working {
+/// The work of a shard owns this guard, which records the work's start and stop in the journal.
+struct WorkGuard {
     shard: Shard,
-    /// Its place among the holds of the shard.
+    /// The index of this term in the shard's list in `Journal::holds`.
     index: usize,
     journal: Arc<Mutex<Journal>>,
 }
 
-impl Working {
+impl WorkGuard {
     fn begin(shard: Shard, shared: &Arc<Mutex<Journal>>) -> Self {
-        let (mut journal, name) = (shared.lock().unwrap(), shard.name());
+        let mut journal = shared.lock().unwrap();
+        let name = shard.name();
+
         journal.events += 1;
         let hold = Hold { until: u64::MAX, ..Hold::at(name.to_owned(), shard.fencing_token(), journal.events) };
         let holds = journal.holds.entry(name.to_owned()).or_default();
         let index = holds.len();
         holds.push(hold);
+
         if let Some(stopped) = journal.stopped.remove(name) {
             journal.longest_gap = journal.longest_gap.max(stopped.elapsed());
         }
         journal.running += 1;
         journal.starts += 1;
         journal.last_start = Some(Instant::now());
+
         Self { shard, index, journal: Arc::clone(shared) }
     }
 }
 
-impl Drop for Working {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
         let Ok(mut journal) = self.journal.lock() else { return };
+
         journal.events += 1;
         journal.holds.get_mut(self.shard.name()).unwrap()[self.index].until = journal.events;
+
         journal.stopped.insert(self.shard.name().to_owned(), Instant::now());
         journal.running -= 1;
         journal.last_reason = self.shard.end_reason();
     }
 }
 
-/// The group `g`. Round trips take 10 ms.
+/// The members of the shard group `g`. Each request of a member takes 10 ms.
 pub struct Fleet {
     group: ScriptedGroup,
     journal: Arc<Mutex<Journal>>,
@@ -74,21 +84,22 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Work takes 100 ms to drain.
+    /// Creates a group without members, whose work takes 100 ms to drain.
     #[track_caller]
     pub fn new() -> impl Future<Output = Self> {
         Self::draining_for(100)
     }
 
+    /// Creates a group without members, whose work takes `millis` to drain.
     #[track_caller]
     pub fn draining_for(millis: u64) -> impl Future<Output = Self> {
         let caller = Caller::capture();
         let journal = Arc::new(Mutex::default());
         let shared = Arc::clone(&journal);
         let work = move |shard| {
-            let working = Working::begin(shard, &shared);
+            let guard = WorkGuard::begin(shard, &shared);
             async move {
-                working.shard.cancelled().await;
+                guard.shard.cancelled().await;
                 sleep(millis).await;
                 Ok(())
             }
@@ -100,6 +111,7 @@ impl Fleet {
         }
     }
 
+    /// Starts one member.
     #[track_caller]
     pub fn start(
         &self,
@@ -118,7 +130,7 @@ impl Fleet {
         member
     }
 
-    /// Starts members in quick succession, and waits until the group has settled.
+    /// Starts `N` members of a group with `count` shards in quick succession, and waits until no shard is left to move.
     #[track_caller]
     pub fn members<const N: usize>(&self, count: u32) -> impl Future<Output = [ScriptedMember; N]> {
         let caller = Caller::capture();
@@ -138,14 +150,16 @@ impl Fleet {
         self.journal.lock().unwrap()
     }
 
-    /// Counts starts and gaps from now on.
+    /// Resets the journal's `starts` and `longest_gap`, and returns the present time.
     pub fn measure(&self) -> Instant {
         let mut journal = self.journal();
-        (journal.starts, journal.longest_gap) = (0, Duration::ZERO);
+        journal.starts = 0;
+        journal.longest_gap = Duration::ZERO;
         Instant::now()
     }
 
-    /// The shards of each member once the group has settled, in ascending order. All of them run.
+    /// Waits until no shard is left to move, and returns how many shards each member owns, in ascending order. Fails
+    /// the test unless the work of exactly that many shards is running.
     #[track_caller]
     pub fn shares(&self) -> impl Future<Output = Vec<usize>> {
         let caller = Caller::capture();
@@ -187,7 +201,7 @@ impl Drop for Fleet {
     }
 }
 
-/// Waits for at most two minutes.
+/// Waits until `holds` returns true, or fails the test after two minutes.
 #[track_caller]
 pub fn until(holds: impl Fn() -> bool) -> impl Future<Output = ()> {
     let caller = Caller::capture();

@@ -12,9 +12,10 @@ use policy::{Grant, Policy, Request};
 use recorder::{iam_requests, sent};
 
 pub struct Role {
-    /// All of them together.
+    /// The JSON texts of the policies. A request is allowed if any of them grants it.
     policies: &'static [&'static str],
-    /// A key that the policy grants. The scenario uses it. All keys of other tests stand for it.
+    /// A key that the policies grant. The role's scenario in `tests/behaviour/iam` uses this key. Other tests may use
+    /// any key, which `check` replaces with this one.
     key: &'static str,
 }
 
@@ -27,7 +28,7 @@ pub const LOCK_USER: Role = Role { policies: &[include_str!("../../../../iam/loc
 pub const VIEWER: Role = Role { policies: &[include_str!("../../../../iam/viewer.json")], key: "nightly-billing" };
 pub const ADMIN: Role = Role { policies: &[include_str!("../../../../iam/admin.json")], key: "nightly-billing" };
 
-/// Campaigns, and runs scheduled jobs.
+/// A process that campaigns and runs scheduled jobs.
 pub const SCHEDULER: Role = Role {
     policies: &[include_str!("../../../../iam/candidate.json"), include_str!("../../../../iam/scheduler.json")],
     key: "nightly-billing",
@@ -39,6 +40,7 @@ pub const SHARD_MEMBER: Role =
 pub const SHARD_OPERATOR: Role =
     Role { policies: &[include_str!("../../../../iam/shard-operator.json")], key: "nightly-billing" };
 
+/// Formats each item on its own indented line.
 fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
     things.into_iter().map(|thing| format!("\n  {}", thing.to_string())).collect()
 }
@@ -51,7 +53,7 @@ fn assert_granted(policy: &Policy, requests: &BTreeSet<Request>, caller: Caller)
 }
 
 impl Role {
-    /// Checks the requests of a test's client.
+    /// Fails the test if the role's policies deny a request in the log of `client`.
     #[track_caller]
     pub fn check(&self, client: &Faults) {
         self.check_for(Caller::capture(), client);
@@ -61,27 +63,32 @@ impl Role {
         let mut sent = sent(client);
         // The fixture creates the table through the client. In production that is the administrator's task.
         sent.retain(|request| request.action != "CreateTable");
+
+        // The suffix of a key, such as `#fence`, is kept, because policies grant each suffix separately.
         let with_own_key = |request: Request| {
             let suffix = |key: &str| key.find('#').map_or(String::new(), |at| key[at..].to_owned());
             let key = request.key.map(|key| format!("{}{}", self.key, suffix(&key)));
             Request { key, ..request }
         };
         let sent: BTreeSet<Request> = sent.into_iter().map(with_own_key).collect();
+
         assert_granted(&Policy::all(self.policies), &sent, caller);
     }
 
-    /// Checks that the requests of the role's scenario are granted, and need every grant.
+    /// Checks that the policies allow all requests of the role's scenario, and that the scenario needs every grant.
     #[track_caller]
     pub fn check_scenario(&self, clients: &[Faults]) {
-        // With the exact name of a lock, because a pattern would also match the keys beside it.
+        // One lock's name replaces the pattern, which would also match that lock's other keys, such as `#fence`.
         let exact: Vec<String> = self.policies.iter().map(|policy| policy.replace("reports/*", self.key)).collect();
         let policy = Policy::all(&exact);
         let sent: BTreeSet<Request> = clients.iter().flat_map(sent).collect();
         assert_granted(&policy, &sent, Caller::capture());
+
         let used: BTreeSet<Grant> = sent.iter().flat_map(|request| policy.granted(request)).collect();
         let unused = policy.grants().into_iter().filter(|grant| !used.contains(grant));
         let unused: Vec<String> = unused.map(|grant| format!("{grant:?}")).collect();
-        assert!(unused.is_empty(), "granted, but never used:{}", lines(unused));
+        assert!(unused.is_empty(), "the scenario never uses these grants:{}", lines(unused));
+
         for grant in policy.grants() {
             let reduced = policy.without(&grant);
             let is_needed = sent.iter().any(|request| reduced.granted(request).is_empty());
@@ -99,13 +106,13 @@ impl Iam {
         Self(Policy::all(policies))
     }
 
-    /// What the policies do not allow of this request.
+    /// Describes the first part of this request that the policies deny. `None` if they allow the request.
     pub fn denies(&self, operation: &str, body: &str) -> Option<String> {
         let mut requests = iam_requests(operation, body).into_iter();
         requests.find(|request| self.0.granted(request).is_empty()).map(|request| request.to_string())
     }
 
-    /// For each grant its action, its key or pattern, and the policies without it.
+    /// For each grant, returns its action, its key or key pattern, and the policies without that grant.
     pub fn without_each_grant(&self) -> Vec<(String, Option<String>, Self)> {
         let reduce = |grant: Grant| (grant.action.clone(), grant.pattern.clone(), Self(self.0.without(&grant)));
         self.0.grants().into_iter().map(reduce).collect()

@@ -1,4 +1,5 @@
-//! Small helpers: raw items, request bodies, slow responses.
+//! Helpers for tests in simulated time. They read and write raw items, inspect requests, inject faults, bound waits,
+//! and record logs and metrics. Times that are plain numbers are in milliseconds.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, IntoFuture};
@@ -35,14 +36,14 @@ pub fn bytes(bytes: impl Into<Vec<u8>>) -> AttributeValue {
     AttributeValue::B(Blob::new(bytes))
 }
 
-/// Puts a whole item, as third-party clients do. An existing item is replaced.
+/// Writes a whole item to the lock table, as third-party clients do. It replaces any item with the same key.
 #[track_caller]
 pub fn put(engine: &Embedded, item: &[(&str, AttributeValue)]) -> impl Future<Output = ()> {
     let item = item.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
     restore(engine, item)
 }
 
-/// Puts a whole item back, as a restored backup would.
+/// Writes back an item that [`raw`] has read earlier, as restoring a backup would.
 #[track_caller]
 pub fn restore(engine: &Embedded, item: Item) -> impl Future<Output = ()> {
     let caller = Caller::capture();
@@ -52,7 +53,7 @@ pub fn restore(engine: &Embedded, item: Item) -> impl Future<Output = ()> {
     }
 }
 
-/// An intact record of a third-party client, under the key `job`.
+/// The attributes of a valid record with which a third-party client holds the lock `job`.
 pub fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)> {
     vec![
         ("key", text("job")),
@@ -62,7 +63,7 @@ pub fn record(version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)>
     ]
 }
 
-/// The item as stored in the table.
+/// Reads an item of the lock table directly from the engine, bypassing the library and any faults.
 #[track_caller]
 pub fn raw(engine: &Embedded, key: &str) -> impl Future<Output = Option<Item>> {
     let caller = Caller::capture();
@@ -72,7 +73,7 @@ pub fn raw(engine: &Embedded, key: &str) -> impl Future<Output = Option<Item>> {
     }
 }
 
-/// One attribute of the item under `job`.
+/// Reads one attribute of the item `job`, which must exist.
 #[track_caller]
 pub fn attribute(engine: &Embedded, name: &str) -> impl Future<Output = Option<AttributeValue>> {
     let caller = Caller::capture();
@@ -94,6 +95,7 @@ pub fn delete(engine: &Embedded, key: &str) -> impl Future<Output = ()> {
     }
 }
 
+/// Parses the JSON body of a request.
 #[track_caller]
 pub fn body(call: &Call) -> serde_json::Value {
     match serde_json::from_str(&call.body) {
@@ -102,59 +104,68 @@ pub fn body(call: &Call) -> serde_json::Value {
     }
 }
 
-/// The key in a request.
+/// The key of the item that a request addresses. It is empty if the request has no key.
 #[track_caller]
 pub fn key_of(call: &Call) -> String {
     body(call)["Key"]["key"]["S"].as_str().unwrap_or_default().to_owned()
 }
 
-/// The requests since `from`.
+/// The requests in the log of `faults`, without the first `from` of them.
 #[track_caller]
 pub fn since(faults: &Faults, from: usize) -> Vec<Call> {
     faults.calls()[from..].iter().map(|(call, _)| call.clone()).collect()
 }
 
-/// The value of a placeholder in a request.
+/// The value of a placeholder, such as `:owner`, in the expressions of a request.
 #[track_caller]
 pub fn value(call: &Call, placeholder: &str) -> Option<serde_json::Value> {
     body(call)["ExpressionAttributeValues"].get(placeholder).cloned()
 }
 
-/// Whether a request is a real claim, and no write to the history. (A standby checks its write permission with a claim of token 0, which always
-/// fails.)
+/// Whether a request tries to acquire a lease.
 #[track_caller]
 pub fn claims(call: &Call) -> bool {
-    call.operation == "UpdateItem"
-        && !key_of(call).ends_with("#terms")
-        && value(call, ":owner").is_some()
-        && value(call, ":why").is_none()
-        && value(call, ":token").is_none_or(|token| token["N"] != "0")
+    if call.operation != "UpdateItem" {
+        return false;
+    }
+
+    let sets_owner = value(call, ":owner").is_some();
+    let writes_history = key_of(call).ends_with("#terms");
+    let has_end_reason = value(call, ":why").is_some();
+    // A follower checks its write permission with a claim of fencing token 0, whose condition always fails.
+    let checks_permission = value(call, ":token").is_some_and(|token| token["N"] == "0");
+    sets_owner && !writes_history && !has_end_reason && !checks_permission
 }
 
-/// Whether a request releases the lock, by a mark or by deleting the record.
+/// Whether a request releases a lease, by marking the record as released or by deleting it.
 pub fn is_release(call: &Call) -> bool {
     call.operation == "DeleteItem" || call.body.contains(":released")
 }
 
-/// Loses every request without an error.
+/// Partitions a client from DynamoDB: every further request is lost, and gets no response.
 pub fn cut(faults: &Faults) {
     faults.set(|_| Fault::LoseRequest);
 }
 
-/// Calls `fault` for every update, with its number from 1. All other requests are delivered.
+/// Lets `fault` choose the fault of each `UpdateItem` request from its number, counted from 1. All other requests are
+/// delivered.
 pub fn on_updates(faults: &Faults, mut fault: impl FnMut(u32) -> Fault + Send + 'static) {
     let mut updates = 0;
     faults.set(move |call| {
-        updates += u32::from(call.operation == "UpdateItem");
-        if call.operation == "UpdateItem" { fault(updates) } else { Fault::Deliver }
+        if call.operation != "UpdateItem" {
+            return Fault::Deliver;
+        }
+        updates += 1;
+        fault(updates)
     });
 }
 
+/// A fault that delays the request and the response by these numbers of milliseconds.
 pub fn slow(request: u64, response: u64) -> Fault {
     Fault::Delay { request: millis(request), response: millis(response) }
 }
 
-/// A response of DynamoDB that refuses the request.
+/// A fault that makes DynamoDB refuse the request with this exception.
 pub fn refusal(exception: &str, message: &str) -> Fault {
     let body =
         serde_json::json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{exception}"), "message": message });
@@ -173,18 +184,18 @@ pub async fn sleep(length: u64) {
     tokio::time::sleep(millis(length)).await;
 }
 
-/// Polls `work` for `length` milliseconds and then drops it.
+/// Polls `work` for `length` milliseconds and then drops it. Returns its output if it finishes earlier.
 pub async fn drop_after<T>(length: u64, work: impl IntoFuture<Output = T>) -> Option<T> {
     tokio::time::timeout(millis(length), work.into_future()).await.ok()
 }
 
-/// Waits for `work` for at most `bound` milliseconds, and fails if it hangs.
+/// Returns the output of `work`, or fails the test after `bound` milliseconds.
 #[track_caller]
 pub fn within<F: IntoFuture>(bound: u64, work: F) -> impl Future<Output = F::Output> {
     Caller::capture().within(bound, work)
 }
 
-/// Polls `work` once and drops it.
+/// Polls `work` once and drops it. Fails the test if that poll finishes the work.
 #[track_caller]
 pub fn poll_once<T>(work: impl IntoFuture<Output = T>) -> impl Future<Output = ()> {
     let caller = Caller::capture();
@@ -196,7 +207,8 @@ pub fn poll_once<T>(work: impl IntoFuture<Output = T>) -> impl Future<Output = (
     }
 }
 
-/// The kind of the error. Also checks that its message is useful and has one line.
+/// Returns the kind of the error in `result`. Fails the test if there is no error, or if the error's message is very
+/// short or has several lines.
 #[track_caller]
 pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     let error = result.expect_err("expected an error, but the call returned");
@@ -208,10 +220,11 @@ pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     error.kind()
 }
 
-/// Each seed has its own runtime in simulated time, so that nothing is left over from another seed.
+/// Runs `work` in simulated time on a new runtime, so that no task is left over from the run of another seed.
 pub fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output {
-    // The test harness shows this line only if the test fails. The last such line has the failing seed.
+    // The output of a failed test ends with the seed that failed.
     println!("starting seed {seed}");
+
     // The SDK jitters its retries with this generator.
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -227,7 +240,8 @@ impl Service for Idle {
     }
 }
 
-/// The same client, with `carry` between it and its store. `carry` forwards a request or responds itself.
+/// Returns a copy of `client` that passes each HTTP request to `forward`. `forward` may send the request on to the
+/// store, or respond by itself.
 #[track_caller]
 pub fn between<F>(client: &Client, forward: F) -> Client
 where
@@ -238,7 +252,7 @@ where
     Client::from_conf(client.config().to_builder().http_client(between).build())
 }
 
-/// `S` is the store, as a client or as one of its connectors.
+/// The SDK's HTTP client for [`between`], and each of its connectors. `S` is the store's HTTP client or connector.
 struct Between<F, S> {
     forward: Arc<F>,
     store: S,
@@ -269,10 +283,13 @@ where
     }
 }
 
-/// `tracing` caches for each call site whether any subscriber is interested. If a thread without a subscriber gets
-/// there first, other threads miss the event. A global subscriber that answers "sometimes" prevents that.
+/// Makes sure that a test's own subscriber gets all events of its thread.
+///
+/// `tracing` caches for each call site whether any subscriber is interested. If a thread without a subscriber reaches
+/// the call site first, other threads miss the event. A global subscriber that answers "sometimes" prevents that.
 pub fn trace_everywhere() {
     struct SometimesInterested;
+
     impl tracing::Subscriber for SometimesInterested {
         fn register_callsite(&self, _: &'static tracing::Metadata<'static>) -> tracing::subscriber::Interest {
             tracing::subscriber::Interest::sometimes()
@@ -289,16 +306,17 @@ pub fn trace_everywhere() {
         fn enter(&self, _: &tracing::span::Id) {}
         fn exit(&self, _: &tracing::span::Id) {}
     }
+
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| tracing::subscriber::set_global_default(SometimesInterested).unwrap());
 }
 
-/// The log lines of a subscriber.
+/// The text that a `tracing` subscriber has logged.
 #[derive(Clone, Default)]
 pub struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl Lines {
-    /// Records what this thread traces while the guard exists.
+    /// Records what this thread logs, until the returned guard is dropped.
     pub fn record() -> (Self, tracing::subscriber::DefaultGuard) {
         trace_everywhere();
         let lines = Self::default();
@@ -326,26 +344,33 @@ impl Write for Lines {
     }
 }
 
-/// All recorded metrics, as `name{label=value,…}`. A histogram counts its values.
+/// The value of each recorded series, keyed by `name{label=value,…}` with sorted labels. Under the plain name of a
+/// histogram is the number of its observations.
 pub fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
     let text = recorder.handle().render();
     let samples = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let metrics = samples.map(|line| {
+
+    let mut metrics = BTreeMap::new();
+    for line in samples {
         let (series, value) = line.rsplit_once(' ').unwrap();
         let series = series.replace('"', "");
         let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((&series, ""));
-        // The label of the usual table is left out.
+
+        // Nearly all tests use the table `locks`, so the keys omit that label.
         let mut labels: Vec<&str> = labels.split(',').filter(|label| *label != "table=locks").collect();
         labels.sort_unstable();
-        (format!("{}{{{}}}", name.trim_end_matches("_count"), labels.join(",")), value.parse().unwrap())
-    });
-    metrics.collect()
+        let key = format!("{}{{{}}}", name.trim_end_matches("_count"), labels.join(","));
+        metrics.insert(key, value.parse().unwrap());
+    }
+    metrics
 }
 
+/// The value of a series in a [`snapshot`]. A missing series gives NaN, which is equal to no expected value.
 pub fn at(metrics: &BTreeMap<String, f64>, key: &str) -> f64 {
     metrics.get(key).copied().unwrap_or(f64::NAN)
 }
 
+/// Starts a handoff in a new task.
 pub fn hand_off(elector: &Elector) -> JoinHandle<Option<ReleaseOutcome>> {
     let elector = elector.clone();
     tokio::spawn(async move { elector.hand_off().await })

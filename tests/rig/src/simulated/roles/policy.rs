@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 /// A request to DynamoDB, as IAM sees it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
-    /// Without the prefix `dynamodb:`.
+    /// The action's name, without the prefix `dynamodb:`.
     pub(super) action: String,
     pub(super) table: String,
     /// The partition key's value. `None` if the request has no key, so that `dynamodb:LeadingKeys` is absent.
@@ -40,7 +40,9 @@ struct Statement {
 
 #[derive(Debug, Clone, Default)]
 struct Condition {
+    /// The keys that `ForAllValues:StringEquals` allows.
     equals: Option<Vec<String>>,
+    /// The key patterns that `ForAllValues:StringLike` allows.
     like: Option<Vec<String>>,
     /// Whether a key must be present (`true`) or absent (`false`).
     present: Option<bool>,
@@ -63,7 +65,7 @@ impl Policy {
         Self { statements: statements.map(Statement::parse).collect() }
     }
 
-    /// The policies together.
+    /// Combines the statements of several policies.
     pub(super) fn all(policies: &[impl AsRef<str>]) -> Self {
         Self { statements: policies.iter().flat_map(|policy| Self::parse(policy.as_ref()).statements).collect() }
     }
@@ -73,18 +75,15 @@ impl Policy {
         self.statements.iter().filter_map(|statement| statement.grants(request)).flatten().collect()
     }
 
+    /// All grants of the policy.
     pub(super) fn grants(&self) -> Vec<Grant> {
-        let grants = self.statements.iter().flat_map(|statement| {
-            let patterns = statement.condition.patterns();
-            let patterns: Vec<_> =
-                if patterns.is_empty() { vec![None] } else { patterns.into_iter().map(Some).collect() };
-            let of = move |action: &String| {
-                let grant = |pattern| Grant { sid: statement.sid.clone(), action: action.clone(), pattern };
-                patterns.clone().into_iter().map(grant).collect::<Vec<_>>()
-            };
-            statement.actions.iter().flat_map(of)
-        });
-        grants.collect()
+        let mut grants = Vec::new();
+        for statement in &self.statements {
+            for action in &statement.actions {
+                grants.extend(statement.grants_of(action, statement.condition.patterns()));
+            }
+        }
+        grants
     }
 
     /// The policy without this grant, to test whether the grant is needed.
@@ -95,7 +94,7 @@ impl Policy {
             if let Some(pattern) = &grant.pattern
                 && statement.actions.contains(&grant.action)
             {
-                // The action keeps its other keys.
+                // A separate statement keeps granting the action for the other key patterns.
                 let mut others = Statement { actions: vec![grant.action.clone()], ..statement.clone() };
                 others.condition.drop_pattern(pattern);
                 rest.push(others);
@@ -107,7 +106,7 @@ impl Policy {
     }
 }
 
-/// Requires an object without other fields than these. An unsupported field might change the meaning of the others.
+/// Returns the fields of a JSON object. Fails if one is not `known`, because it might change the meaning of the others.
 fn fields<'a>(value: &'a Value, known: &[&str]) -> &'a Map<String, Value> {
     let fields = value.as_object().expect("an object");
     let unknown: Vec<_> = fields.keys().filter(|name| !known.contains(&name.as_str())).collect();
@@ -124,31 +123,41 @@ impl Statement {
     fn parse(statement: &Value) -> Self {
         let statement = fields(statement, &["Sid", "Effect", "Action", "Resource", "Condition"]);
         assert_eq!(statement["Effect"], "Allow", "denials are not supported");
+
         let text = |name: &str| statement[name].as_str().expect("text").to_owned();
-        let plain = |action: String| {
+        let action_name = |action: String| {
             assert!(!action.contains(['*', '?']), "{action}: name each action");
             action.strip_prefix("dynamodb:").expect("an action of DynamoDB").to_owned()
         };
         let table = text("Resource");
         let arn = table.strip_prefix("arn:aws:dynamodb:").expect("an ARN of DynamoDB");
         let (_region, table) = arn.split_once(":ACCOUNT:table/").expect("a table's ARN");
+
         Self {
             sid: text("Sid"),
-            actions: texts(&statement["Action"]).into_iter().map(plain).collect(),
+            actions: texts(&statement["Action"]).into_iter().map(action_name).collect(),
             table: table.to_owned(),
             condition: statement.get("Condition").map(Condition::parse).unwrap_or_default(),
         }
     }
 
+    /// The statement's grants that allow `request`. `None` if the statement does not apply to it.
     fn grants(&self, request: &Request) -> Option<Vec<Grant>> {
         let action = self.actions.iter().find(|action| **action == request.action)?;
         if self.table != request.table {
             return None;
         }
-        let grant = |pattern| Grant { sid: self.sid.clone(), action: action.clone(), pattern };
-        let matching = self.condition.holds(request.key.as_deref())?;
-        let patterns: Vec<_> = if matching.is_empty() { vec![None] } else { matching.into_iter().map(Some).collect() };
-        Some(patterns.into_iter().map(grant).collect())
+        let patterns = self.condition.matching_patterns(request.key.as_deref())?;
+        Some(self.grants_of(action, patterns))
+    }
+
+    /// One grant of `action` for each key pattern, or a single grant if there are no patterns.
+    fn grants_of(&self, action: &str, patterns: Vec<String>) -> Vec<Grant> {
+        let grant = |pattern| Grant { sid: self.sid.clone(), action: action.to_owned(), pattern };
+        if patterns.is_empty() {
+            return vec![grant(None)];
+        }
+        patterns.into_iter().map(Some).map(grant).collect()
     }
 }
 
@@ -165,7 +174,7 @@ impl Condition {
             present: keys("Null").map(|null| match null.as_str() {
                 Some("false") => true,
                 Some("true") => false,
-                _ => panic!("Null is \"true\" or \"false\""),
+                _ => panic!("the condition Null must be \"true\" or \"false\", not {null}"),
             }),
         }
     }
@@ -181,10 +190,11 @@ impl Condition {
     }
 
     /// The patterns that match `key`. `None` if the condition does not hold.
-    fn holds(&self, key: Option<&str>) -> Option<Vec<String>> {
+    fn matching_patterns(&self, key: Option<&str>) -> Option<Vec<String>> {
         if self.present.is_some_and(|present| present != key.is_some()) {
             return None;
         }
+
         let mut matching = Vec::new();
         for (keys, matches) in [(&self.equals, equal as fn(&str, &str) -> bool), (&self.like, like)] {
             let (Some(keys), Some(key)) = (keys, key) else {
@@ -205,7 +215,7 @@ fn equal(pattern: &str, key: &str) -> bool {
     pattern == key
 }
 
-/// `*` matches any text, and `?` matches one character.
+/// Whether `key` matches a pattern of IAM, in which `*` matches any text, and `?` matches one character.
 fn like(pattern: &str, key: &str) -> bool {
     let mut rest = pattern.chars();
     match rest.next() {
@@ -244,17 +254,19 @@ mod tests {
         ] {
             assert_eq!(allows(policy, &request(action, key)), allowed, "{action} {key:?}");
         }
+
         let elsewhere = Request { table: "locks2".into(), ..request("GetItem", Some("nightly-billing")) };
-        assert!(!allows(policy, &elsewhere));
+        assert!(!allows(policy, &elsewhere), "the policy allows another table");
     }
 
     /// The condition `Null` denies requests without a key.
     #[test]
     fn null_guard_denies_requests_without_a_key() {
         let policy = include_str!("../../../../../iam/lock-user.json");
-        assert!(!allows(policy, &request("GetItem", None)));
+        assert!(!allows(policy, &request("GetItem", None)), "the policy allows a request without a key");
+
         let unguarded = policy.replace(",\n        \"Null\": { \"dynamodb:LeadingKeys\": \"false\" }", "");
-        assert!(allows(&unguarded, &request("GetItem", None)));
+        assert!(allows(&unguarded, &request("GetItem", None)), "something other than `Null` denies the request");
     }
 
     #[test]
