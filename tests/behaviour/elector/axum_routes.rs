@@ -1,22 +1,24 @@
-//! Routes of a web service that only the leader serves, and probes.
+//! The axum integration: routes that only the leader serves, and the liveness and readiness probes.
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
-use dynamo_elector::testing::Fault;
 use dynamo_elector::web::{self, LeaderOnly};
 use dynamo_elector::{Elector, LockClient};
 use tower::ServiceExt;
 
+use super::checks::{assert_contains, wait_for};
 use crate::fixture::candidate;
-use crate::support::{Idle, sleep};
+use crate::support::{Idle, cut, sleep};
 
+/// A handler that only the leader runs. It responds with the fencing token.
 async fn jobs(leadership: LeaderOnly) -> String {
     leadership.fencing_token().to_string()
 }
 
+/// Sends a request to a web service that has the route `/jobs` and the probes of `elector`.
 async fn request_route(elector: &Elector, path: &str) -> Response {
     let routes: Router = Router::new().route("/jobs", get(jobs)).with_state(elector.clone());
     let request = Request::builder().uri(path).body(Body::empty()).unwrap();
@@ -30,51 +32,61 @@ fn replica(locks: &LockClient, number: u32) -> Elector {
 #[tokio::test(start_paused = true)]
 async fn leader_routes_are_served_or_redirected() {
     let [one, two] = candidate().pair().await;
-    let (one, two) = (replica(&one, 1), replica(&two, 2));
-    let response = request_route(&one, "/jobs").await;
+    let first = replica(&one, 1);
+    let second = replica(&two, 2);
+
+    // Before the first election, clients are asked to retry.
+    let response = request_route(&first, "/jobs").await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "there is no leader yet");
     assert_eq!(response.headers()[header::RETRY_AFTER], "1");
-    one.start(Idle).unwrap();
-    one.wait_for_leadership().await.unwrap();
-    two.start(Idle).unwrap();
-    two.wait_for_leader().await.unwrap();
-    let response = request_route(&one, "/jobs?page=2").await;
-    assert_eq!(response.status(), StatusCode::OK);
-    assert_eq!(axum::body::to_bytes(response.into_body(), 9).await.unwrap(), "1");
-    let response = request_route(&two, "/jobs?page=2").await;
-    assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+
+    first.start(Idle).unwrap();
+    first.wait_for_leadership().await.unwrap();
+    second.start(Idle).unwrap();
+    wait_for("the follower to see the leader", second.wait_for_leader()).await.unwrap();
+
+    let response = request_route(&first, "/jobs?page=2").await;
+    assert_eq!(response.status(), StatusCode::OK, "the leader must serve the route");
+    let body = axum::body::to_bytes(response.into_body(), 9).await.unwrap();
+    assert_eq!(body, "1", "the fencing token that the handler saw");
+
+    let response = request_route(&second, "/jobs?page=2").await;
+    assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT, "the follower must redirect to the leader");
     assert_eq!(response.headers()[header::LOCATION], "http://10.0.0.1:8080/jobs?page=2");
-    one.shutdown().await;
-    two.wait_for_leadership().await.unwrap();
-    assert_eq!(request_route(&two, "/jobs").await.status(), StatusCode::OK);
-    assert_eq!(
-        request_route(&one, "/jobs").await.status(),
-        StatusCode::SERVICE_UNAVAILABLE,
-        "a stopped elector knows no leader"
-    );
-    two.shutdown().await;
+
+    first.shutdown().await;
+    wait_for("the follower to take over", second.wait_for_leadership()).await.unwrap();
+
+    let response = request_route(&second, "/jobs").await;
+    assert_eq!(response.status(), StatusCode::OK, "the new leader must serve the route");
+    let response = request_route(&first, "/jobs").await;
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "a stopped elector knows no leader");
+    second.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn probes_distinguish_liveness_from_readiness() {
     let locks = candidate().await;
     let elector = replica(&locks, 1);
-    assert_eq!(
-        request_route(&elector, "/readyz").await.status(),
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the elector has not started"
-    );
+    let readiness = request_route(&elector, "/readyz").await;
+    assert_eq!(readiness.status(), StatusCode::SERVICE_UNAVAILABLE, "an elector that has not started is not ready");
+
     elector.start(Idle).unwrap();
     elector.wait_for_leadership().await.unwrap();
-    assert_eq!(request_route(&elector, "/readyz").await.status(), StatusCode::OK);
-    locks.faults.set(|_| Fault::LoseRequest);
+    let readiness = request_route(&elector, "/readyz").await;
+    assert_eq!(readiness.status(), StatusCode::OK, "the leader must be ready");
+
+    cut(&locks.faults);
     sleep(30_000).await;
-    assert_eq!(request_route(&elector, "/livez").await.status(), StatusCode::OK, "a restart would not fix the store");
-    let response = request_route(&elector, "/readyz").await;
-    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
-    let body = axum::body::to_bytes(response.into_body(), 9_999).await.unwrap();
+
+    let liveness = request_route(&elector, "/livez").await;
+    assert_eq!(liveness.status(), StatusCode::OK, "an outage must not fail liveness, because a restart would not help");
+    let readiness = request_route(&elector, "/readyz").await;
+    assert_eq!(readiness.status(), StatusCode::SERVICE_UNAVAILABLE, "an outage must fail readiness");
+    let body = axum::body::to_bytes(readiness.into_body(), 9_999).await.unwrap();
     let health: serde_json::Value = serde_json::from_slice(&body).unwrap();
-    assert!(health["e"]["problems"][0].as_str().unwrap().contains("has not answered"), "{health}");
+    let problem = health["e"]["problems"][0].as_str().unwrap_or_else(|| panic!("no problem is listed in {health}"));
+    assert_contains(problem, "has not answered");
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,8 +113,14 @@ async fn nested_routes_are_redirected_with_their_whole_path() {
     ] {
         leadership.advertise(advertised).unwrap();
         sleep(10_000).await;
+
         let request = Request::builder().uri(path).body(Body::empty()).unwrap();
         let response = routes.clone().oneshot(request).await.unwrap();
-        assert_eq!(response.headers()[header::LOCATION], location);
+
+        assert_eq!(
+            response.headers()[header::LOCATION],
+            location,
+            "the redirect of {path} to a leader at {advertised}"
+        );
     }
 }

@@ -1,19 +1,24 @@
-//! Background services: their callbacks, how they stop, and what they leave behind.
+//! Services that run in the background: the order of their callbacks, their failures and their shutdown.
 
+use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use dynamo_elector::testing::Fault;
 use dynamo_elector::{
     Demoted, Elector, EndReason, ErrorKind, Leadership, LockClient, ReleaseOutcome, Role, Service, StopReason,
     TermEnded, WorkResult,
 };
 use tokio::time::Instant;
 
+use super::checks::{
+    assert_contains, assert_in, assert_leads, assert_pending_for, assert_released, poll_for, start_case, wait_at_most,
+    wait_for,
+};
 use crate::fixture::candidate;
-use crate::support::{Idle, Lines, kind, sleep, within};
+use crate::support::{Idle, Lines, cut, kind, millis, seconds, sleep};
 
+/// The lines that the callbacks of a test have added, in order.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<String>>>);
 
@@ -26,41 +31,46 @@ impl Log {
         self.0.lock().unwrap().clone()
     }
 
-    fn count(&self, line: &str) -> usize {
-        self.lines().iter().filter(|logged| logged.starts_with(line)).count()
+    /// The number of lines that begin with `prefix`.
+    fn count(&self, prefix: &str) -> usize {
+        self.lines().iter().filter(|line| line.starts_with(prefix)).count()
     }
 }
 
-/// What `on_elected` does in each term. The last entry repeats.
+/// What `on_elected` does in one term.
 #[derive(Clone, Copy)]
-enum Term {
+enum OnElected {
     Return,
     Fail,
     Panic,
     Hang,
 }
 
-struct Scripted {
+/// A service that logs each callback, and panics if two callbacks overlap.
+struct ScriptedService {
     log: Log,
-    terms: Vec<Term>,
-    /// The number of callbacks that are running.
-    inside: Arc<AtomicU32>,
+    /// One entry for each coming term. The last entry repeats forever.
+    script: Vec<OnElected>,
+    running_callbacks: Arc<AtomicU32>,
 }
 
-impl Scripted {
-    fn new(terms: &[Term]) -> (Self, Log) {
+impl ScriptedService {
+    fn new(script: &[OnElected]) -> (Self, Log) {
         let log = Log::default();
-        (Self { log: log.clone(), terms: terms.to_vec(), inside: Arc::default() }, log)
+        let service = Self { log: log.clone(), script: script.to_vec(), running_callbacks: Arc::default() };
+        (service, log)
     }
 }
 
-/// Marks a running callback until it returns or is dropped.
+/// Counts a callback as running until the callback returns or is dropped.
 struct CallbackGuard(Arc<AtomicU32>);
 
 impl CallbackGuard {
-    fn enter(inside: &Arc<AtomicU32>) -> Self {
-        assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "one callback at a time");
-        Self(Arc::clone(inside))
+    #[track_caller]
+    fn enter(running_callbacks: &Arc<AtomicU32>) -> Self {
+        let others = running_callbacks.fetch_add(1, Ordering::SeqCst);
+        assert_eq!(others, 0, "a callback began while another callback was running");
+        Self(Arc::clone(running_callbacks))
     }
 }
 
@@ -70,48 +80,52 @@ impl Drop for CallbackGuard {
     }
 }
 
-impl Service for Scripted {
+impl Service for ScriptedService {
     async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
-        let _inside = CallbackGuard::enter(&self.inside);
+        let _running = CallbackGuard::enter(&self.running_callbacks);
         self.log.add(format!("elected {}", leadership.fencing_token()));
-        let term = if self.terms.len() > 1 { self.terms.remove(0) } else { self.terms[0] };
+        let action = if self.script.len() > 1 { self.script.remove(0) } else { self.script[0] };
+
         sleep(200).await;
-        match term {
-            Term::Return => Ok(()),
-            Term::Fail => Err("broken".into()),
-            Term::Panic => panic!("broken for good"),
-            Term::Hang => std::future::pending().await,
+        match action {
+            OnElected::Return => Ok(()),
+            OnElected::Fail => Err("injected failure".into()),
+            OnElected::Panic => panic!("injected panic in on_elected"),
+            OnElected::Hang => pending().await,
         }
     }
 
     async fn on_demoted(&mut self, term: Demoted) {
-        let _inside = CallbackGuard::enter(&self.inside);
+        let _running = CallbackGuard::enter(&self.running_callbacks);
         self.log.add(format!("demoted {} {}", term.fencing_token, term.reason));
         sleep(100).await;
     }
 
     async fn on_released(&mut self, term: TermEnded) {
-        let _inside = CallbackGuard::enter(&self.inside);
+        let _running = CallbackGuard::enter(&self.running_callbacks);
         self.log.add(format!("{} {} {}", term.outcome.as_str(), term.fencing_token, term.reason));
         sleep(100).await;
     }
+}
+
+async fn work_until_cancelled(leadership: Leadership) -> WorkResult {
+    leadership.cancelled().await;
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn service_callbacks_run_once_and_in_order() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (service, log) = Scripted::new(&[Term::Fail, Term::Panic, Term::Hang, Term::Return]);
+    let (service, log) = ScriptedService::new(&[OnElected::Fail, OnElected::Panic, OnElected::Hang, OnElected::Return]);
+
     let running = elector.start(service).unwrap();
-    while log.count("elected") < 3 {
-        sleep(50).await;
-    }
+    poll_for("the third term, after a failure and a panic", 50, || log.count("elected") >= 3).await;
     elector.hand_off().await.unwrap();
-    while log.count("elected") < 4 {
-        sleep(50).await;
-    }
+    poll_for("the fourth term, after the handoff", 50, || log.count("elected") >= 4).await;
     sleep(1_000).await;
     running.shutdown().await.unwrap();
+
     let expected = [
         "elected 1",
         "demoted 1 work_failed",
@@ -129,147 +143,179 @@ async fn service_callbacks_run_once_and_in_order() {
     assert_eq!(log.lines(), expected);
 }
 
-/// An `on_elected` that returns quickly must not end the term.
 #[tokio::test(start_paused = true)]
 async fn term_continues_after_on_elected_returns() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (service, log) = Scripted::new(&[Term::Return]);
+    let (service, log) = ScriptedService::new(&[OnElected::Return]);
+
     let running = elector.start(service).unwrap();
     elector.wait_for_leadership().await.unwrap();
-    for _ in 0..100 {
+
+    for second in 1..=100 {
         sleep(1_000).await;
-        assert!(elector.status().latest().is_leader());
-        assert!(elector.leadership().unwrap().is_valid(), "request handlers can act on it");
+        assert_leads(&elector);
+        let view = elector.leadership().expect("request handlers get no view of the leadership");
+        assert!(view.is_valid(), "the view for request handlers is invalid after {second} s");
     }
     assert_eq!(log.lines(), ["elected 1"]);
     let other = locks.peer(2).await;
-    assert!(other.try_acquire("e").await.unwrap().is_none());
+    let lock = other.try_acquire("e").await.unwrap();
+    assert!(lock.is_none(), "another client acquired the leader's lease: {lock:?}");
+
     running.shutdown().await.unwrap();
-    assert!(elector.leadership().is_none());
+    assert!(elector.leadership().is_none(), "request handlers still get a view after the shutdown");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn delay_after_failed_work_doubles_and_resets() {
     let locks = candidate().await;
-    let starts = Arc::new(Mutex::new(Vec::new()));
-    let starts_log = Arc::clone(&starts);
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let work = elector.run(async move |_| {
-        starts_log.lock().unwrap().push(Instant::now());
-        let round = starts_log.lock().unwrap().len();
-        if round == 9 { Ok(()) } else { Err("broken".into()) }
+    let mut starts = Vec::new();
+
+    let run = elector.run(async |_| {
+        starts.push(Instant::now());
+        if starts.len() == 9 { Ok(()) } else { Err("injected failure".into()) }
     });
-    assert!(tokio::time::timeout(Duration::from_secs(1_200), work).await.is_err(), "run never returns");
-    let starts = starts.lock().unwrap();
+    assert_pending_for(1_200_000, "`run`", run).await;
+
+    // The first backoff takes 1 to 2 s, and each failure doubles that range, up to 64 s. A short backoff is hidden
+    // by the wait of 2.5 to 5 s that follows every voluntary end.
     let gaps: Vec<f64> = starts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs_f64()).collect();
-    // With a poll of 1 s, the pause is one to two seconds and doubles each time, up to 64 s. Until then it is never
-    // shorter than after success.
-    for (longest, gap) in [2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 64.0, 64.0].into_iter().zip(&gaps) {
-        let (shortest, longest) = (f64::max(longest / 2.0, 2.5), f64::max(longest, 5.0));
-        assert!((shortest..longest + 0.5).contains(gap), "{longest}: {gaps:?}");
+    for (index, backoff) in [2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 64.0, 64.0].into_iter().enumerate() {
+        let shortest = f64::max(backoff / 2.0, 2.5);
+        let longest = f64::max(backoff, 5.0) + 0.5;
+        assert_in(gaps[index], shortest..longest, &format!("the backoff in seconds after failure {}", index + 1));
     }
-    assert!((2.5..5.5).contains(&gaps[8]), "after success: {gaps:?}");
+    assert_in(gaps[8], 2.5..5.5, "the wait in seconds after the first success");
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_can_stop_the_elector_permanently() {
+async fn stop_after_success_stops_elector_permanently() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").stop_after_success(true).stop_after_failure(true).build().unwrap();
-    elector.run(async |_| Ok(())).await.unwrap();
+
+    wait_for("`run` to return", elector.run(async |_| Ok(()))).await.unwrap();
+
     assert_eq!(elector.status().latest().role, Role::Stopped(StopReason::WorkEnded));
-    assert_eq!(within(1, elector.stopped()).await, StopReason::WorkEnded);
-    within(1, elector.run(async |_| unreachable!("stopped for good"))).await.unwrap();
+    assert_eq!(wait_at_most(1, "`stopped` to return", elector.stopped()).await, StopReason::WorkEnded);
+    let second_run = elector.run(async |_| unreachable!("a stopped elector started work"));
+    wait_at_most(1, "`run` of a stopped elector to return", second_run).await.unwrap();
     assert_eq!(kind(elector.campaign().await), ErrorKind::ShutDown);
+}
 
-    let elector = Elector::builder(&locks, "f").stop_after_failure(true).build().unwrap();
-    let error = elector.run(async |_| Err("broken".into())).await.unwrap_err();
+#[tokio::test(start_paused = true)]
+async fn stop_after_failure_returns_error_of_work() {
+    let locks = candidate().await;
+    let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
+    let error = wait_for("`run` to return", elector.run(async |_| Err("injected failure".into()))).await.unwrap_err();
+
     assert_eq!(error.kind(), ErrorKind::WorkFailed);
-    assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "broken", "the work's own error");
-    assert_eq!(within(1, elector.stopped()).await, StopReason::WorkFailed);
-    assert!(locks.get("f").await.unwrap().unwrap().is_released());
+    let source = std::error::Error::source(&error).map(ToString::to_string);
+    assert_eq!(source.as_deref(), Some("injected failure"), "the source must be the error of the work");
+    assert_eq!(wait_at_most(1, "`stopped` to return", elector.stopped()).await, StopReason::WorkFailed);
+    assert_released(locks.get("e").await.unwrap());
+}
 
-    let elector = Elector::builder(&locks, "g").stop_after_failure(true).build().unwrap();
-    let (service, log) = Scripted::new(&[Term::Panic]);
-    let error = within(10_000, elector.start(service).unwrap().join()).await.unwrap_err();
-    assert!(error.to_string().contains("broken for good"), "{error}");
+#[tokio::test(start_paused = true)]
+async fn stop_after_failure_returns_panic_of_service() {
+    let locks = candidate().await;
+    let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+    let (service, log) = ScriptedService::new(&[OnElected::Panic]);
+
+    let running = elector.start(service).unwrap();
+    let error = wait_at_most(10_000, "the service to stop", running.join()).await.unwrap_err();
+
+    assert_contains(&error.to_string(), "injected panic in on_elected");
     assert_eq!(log.lines(), ["elected 1", "demoted 1 work_failed", "released 1 work_failed"]);
+}
+
+/// A service whose work always fails. Its other callbacks hang in the first term, and panic in later terms.
+struct BrokenService {
+    terms: u32,
+}
+
+impl Service for BrokenService {
+    async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
+        self.terms += 1;
+        drop(leadership);
+        Err("injected failure".into())
+    }
+
+    async fn on_demoted(&mut self, _: Demoted) {
+        if self.terms == 1 {
+            pending().await
+        }
+        panic!("injected panic in on_demoted");
+    }
+
+    async fn on_released(&mut self, _: TermEnded) {
+        if self.terms == 1 {
+            pending().await
+        }
+        panic!("injected panic in on_released");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn hanging_or_panicking_callbacks_do_not_stop_candidate() {
-    struct BrokenService(u32);
-    impl Service for BrokenService {
-        async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
-            self.0 += 1;
-            drop(leadership);
-            Err("ends the term".into())
-        }
-        async fn on_demoted(&mut self, _: Demoted) {
-            if self.0 == 1 {
-                std::future::pending().await
-            }
-            panic!("in on_demoted");
-        }
-        async fn on_released(&mut self, _: TermEnded) {
-            if self.0 == 1 {
-                std::future::pending().await
-            }
-            panic!("in on_released");
-        }
-    }
-    let (lines, _traced) = Lines::record();
+    let (lines, _recording) = Lines::record();
     let locks = candidate().await;
-    let elector = Elector::builder(&locks, "e").drain_timeout(Duration::from_secs(2)).build().unwrap();
-    let running = elector.start(BrokenService(0)).unwrap();
-    while !matches!(locks.get("e").await.unwrap(), Some(record) if record.fencing_token() == Some(3)) {
-        sleep(100).await;
-    }
-    within(10_000, running.shutdown()).await.unwrap();
+    let elector = Elector::builder(&locks, "e").drain_timeout(seconds(2)).build().unwrap();
+
+    let running = elector.start(BrokenService { terms: 0 }).unwrap();
+    let third_term = async {
+        while locks.get("e").await.unwrap().and_then(|record| record.fencing_token()) != Some(3) {
+            sleep(100).await;
+        }
+    };
+    wait_at_most(120_000, "the third term", third_term).await;
+    wait_at_most(10_000, "the shutdown", running.shutdown()).await.unwrap();
+
     let text = lines.text();
     for callback in ["on_demoted", "on_released"] {
-        let late = format!("callback=\"{callback}\" why=it did not return in time");
-        assert!(text.contains(&late) && text.contains(&format!("it panicked: in {callback}")), "{text}");
+        assert_contains(&text, &format!("callback=\"{callback}\" why=it did not return in time"));
+        assert_contains(&text, &format!("it panicked: injected panic in {callback}"));
     }
 }
 
-/// Neither an `on_elected` that runs for the whole term nor a slow callback for leader changes delays the other.
+/// `on_leader_changed` is called while `on_elected` is still running, and is called again after it has panicked.
 #[tokio::test(start_paused = true)]
 async fn leader_changes_are_reported_on_separate_task() {
     let locks = candidate().await;
     let log = Log::default();
-    let changes = log.clone();
-    let running = Elector::builder(&locks, "e")
-        .advertise("http://one")
-        .on_elected(|leadership| async move {
-            leadership.cancelled().await;
-            Ok(())
-        })
-        .on_leader_changed(move |leader| {
-            let changes = changes.clone();
-            async move {
-                changes.add(
-                    leader
-                        .map_or("no leader".into(), |leader| leader.advertised_text().unwrap_or("unknown").to_owned()),
-                );
-                if changes.count("http://one") == 1 && changes.lines().len() == 1 {
-                    panic!("a panicking callback");
-                }
+    let callback_log = log.clone();
+    let builder = Elector::builder(&locks, "e").advertise("http://one").on_elected(work_until_cancelled);
+    let builder = builder.on_leader_changed(move |leader| {
+        let log = callback_log.clone();
+        async move {
+            match leader {
+                Some(leader) => log.add(leader.advertised_text().unwrap_or("unknown")),
+                None => log.add("no leader"),
             }
-        })
-        .start()
-        .unwrap();
+            if log.lines() == ["http://one"] {
+                panic!("injected panic in on_leader_changed");
+            }
+        }
+    });
+
+    let running = builder.start().unwrap();
     running.elector().wait_for_leadership().await.unwrap();
     sleep(100).await;
-    assert_eq!(log.lines(), ["http://one"]);
+    assert_eq!(log.lines(), ["http://one"], "the leader's own election must be reported");
+
     let other = locks.peer(2).await;
     let rival = Elector::builder(&other, "e").advertise("http://two").start().unwrap();
-    assert_eq!(rival.elector().wait_for_leader().await.unwrap().advertised_text(), Some("http://one"));
+    let seen_leader = wait_for("the rival to see the leader", rival.elector().wait_for_leader()).await.unwrap();
+    assert_eq!(seen_leader.advertised_text(), Some("http://one"));
+
     running.elector().hand_off().await;
-    rival.elector().wait_for_leadership().await.unwrap();
+    wait_for("the rival to take over", rival.elector().wait_for_leadership()).await.unwrap();
     sleep(2_000).await;
-    assert_eq!(log.lines().last().unwrap(), "http://two", "{:?}", log.lines());
+    assert_eq!(log.lines().last().unwrap(), "http://two", "the rival must be reported last: {:?}", log.lines());
+
     running.shutdown().await.unwrap();
     assert_eq!(log.lines().last().unwrap(), "no leader", "a stopped elector knows no leader");
     rival.shutdown().await.unwrap();
@@ -279,15 +325,22 @@ async fn leader_changes_are_reported_on_separate_task() {
 async fn elector_rejects_concurrent_use() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (service, _) = Scripted::new(&[Term::Return]);
-    let running = elector.start(service).unwrap();
-    let (second, _) = Scripted::new(&[Term::Return]);
-    assert_eq!(kind(elector.start(second)), ErrorKind::Busy);
+
+    let running = elector.start(Idle).unwrap();
+
+    assert_eq!(kind(elector.start(Idle)), ErrorKind::Busy);
     assert_eq!(kind(elector.run(async |_| Ok(())).await), ErrorKind::Busy);
     assert_eq!(kind(elector.campaign().await), ErrorKind::Busy);
     running.shutdown().await.unwrap();
-    let callbacks = Elector::builder(&locks, "f").on_elected(|_| async { Ok(()) });
-    assert_eq!(kind(callbacks.build()), ErrorKind::InvalidInput, "`build` cannot run callbacks");
+}
+
+/// Only `start` runs the builder's callbacks, so `build` would ignore them.
+#[tokio::test(start_paused = true)]
+async fn build_rejects_builder_with_callbacks() {
+    let locks = candidate().await;
+    let builder = Elector::builder(&locks, "e").on_elected(|_| async { Ok(()) });
+
+    assert_eq!(kind(builder.build()), ErrorKind::InvalidInput);
 }
 
 #[test]
@@ -295,16 +348,20 @@ fn service_outside_a_runtime_is_rejected_without_panic() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let locks = runtime.block_on(candidate().into_future());
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (service, _) = Scripted::new(&[Term::Return]);
-    assert_eq!(kind(elector.start(service)), ErrorKind::InvalidInput);
+
+    assert_eq!(kind(elector.start(Idle)), ErrorKind::InvalidInput);
     assert_eq!(kind(Elector::builder(&locks, "f").start()), ErrorKind::InvalidInput);
     assert_eq!(kind(elector.shutdown_on_signal()), ErrorKind::InvalidInput);
-    // The leadership outlives its runtime, and is dropped outside of any runtime.
+
     let leadership = runtime.block_on(elector.campaign()).unwrap();
     let view = leadership.view();
     assert_eq!(kind(futures::executor::block_on(view.guard_blocking(|_| ()))), ErrorKind::InvalidInput);
+
+    // In simulated time the keeper runs on the test's runtime, so dropping the runtime stops the keeper.
     drop(runtime);
-    assert_eq!(leadership.end_reason(), Some(EndReason::KeeperFailed), "the simulated keeper ran on that runtime");
+    assert_eq!(leadership.end_reason(), Some(EndReason::KeeperFailed));
+
+    // Dropping the handles outside of any runtime must not panic.
     drop((leadership, view, elector, locks));
 }
 
@@ -312,94 +369,107 @@ struct PanicsWhenDropped;
 
 impl Drop for PanicsWhenDropped {
     fn drop(&mut self) {
-        assert!(std::thread::panicking(), "in a destructor");
+        // A second panic would abort all tests.
+        if !std::thread::panicking() {
+            panic!("injected panic in a destructor");
+        }
     }
 }
 
-/// A destructor in user code may panic when work is dropped after its drain timeout.
+/// The elector drops callbacks at the drain timeout, which runs the user's destructors.
 #[tokio::test(start_paused = true)]
 async fn panicking_destructor_does_not_stop_candidate() {
     let locks = candidate().await;
-    let (log, drain) = (Log::default(), Duration::from_secs(1));
-    let demotions = log.clone();
+    let log = Log::default();
+    let callback_log = log.clone();
     let running = Elector::builder(&locks, "e")
-        .drain_timeout(drain)
+        .drain_timeout(seconds(1))
         .on_elected(|_| async {
             let _panics_on_drop = PanicsWhenDropped;
-            std::future::pending().await
+            pending().await
         })
         .on_demoted(move |term| {
-            demotions.add(format!("demoted {}", term.fencing_token));
+            callback_log.add(format!("demoted {}", term.fencing_token));
             async {
                 let _panics_on_drop = PanicsWhenDropped;
-                std::future::pending().await
+                pending().await
             }
         })
         .start()
         .unwrap();
-    for round in 1..3 {
-        running.elector().wait_for_leadership().await.unwrap();
+
+    for term in 1..=2 {
+        wait_for("the next term", running.elector().wait_for_leadership()).await.unwrap();
         running.elector().hand_off().await.unwrap();
         sleep(1_500).await;
-        assert_eq!(log.lines().len(), round);
+        assert_eq!(log.lines().len(), term, "each term must call `on_demoted` once: {:?}", log.lines());
     }
-    within(60_000, running.shutdown()).await.unwrap();
+
+    wait_at_most(60_000, "the shutdown", running.shutdown()).await.unwrap();
     assert_eq!(log.lines(), ["demoted 1", "demoted 2"]);
 }
 
-/// An elector that does not campaign reports no leader, because its knowledge would be outdated.
+/// An elector that does not campaign reports no leader, because it no longer reads the record.
 #[tokio::test(start_paused = true)]
 async fn status_is_idle_between_campaigns() {
     let locks = candidate().await;
     let other = locks.peer(2).await;
-    let leader = Elector::builder(&other, "e").build().unwrap().campaign().await.unwrap();
+    let rival_leadership = Elector::builder(&other, "e").build().unwrap().campaign().await.unwrap();
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    assert!(tokio::time::timeout(Duration::from_secs(3), elector.campaign()).await.is_err());
-    {
-        let status = elector.status();
-        let status = status.latest();
-        assert_eq!((status.role, &status.leader), (Role::Idle, &None), "the campaign was dropped");
-    }
-    leader.resign().await;
-    let leadership = elector.campaign().await.unwrap();
+
+    assert_pending_for(3_000, "the campaign against a live leader", elector.campaign()).await;
+    let status = elector.status().latest();
+    assert_eq!(status.role, Role::Idle, "the role after the campaign was dropped");
+    assert_eq!(status.leader, None, "the leader after the campaign was dropped");
+
+    rival_leadership.resign().await;
+    let leadership = wait_for("the election after the rival resigned", elector.campaign()).await.unwrap();
     leadership.advertise("http://elsewhere").unwrap();
-    assert_eq!(elector.status().latest().leader.as_ref().unwrap().advertised_text(), Some("http://elsewhere"));
+    let leader = elector.status().latest().leader.clone().expect("the leader's own status shows no leader");
+    assert_eq!(leader.advertised_text(), Some("http://elsewhere"));
+
     leadership.resign().await;
-    assert_eq!(elector.status().latest().role, Role::Idle, "no campaign runs after the resignation");
+    assert_eq!(elector.status().latest().role, Role::Idle, "the role after the resignation");
 }
 
-/// The usual way to stop a service: `run` in the background and a signal.
+/// Programs usually drop the service's handle, and shut the elector down when a signal arrives.
 #[tokio::test(start_paused = true)]
 async fn shutdown_after_dropped_handle_leaves_no_tasks() {
+    #[derive(Debug, PartialEq)]
+    enum Network {
+        Up,
+        Down,
+    }
+
     let locks = candidate().await;
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let idle = tasks();
-    for network in ["up", "down"] {
-        let running = Elector::builder(&locks, format!("e-{network}"))
-            .on_elected(|leadership| async move {
-                leadership.cancelled().await;
-                Ok(())
-            })
-            .on_leader_changed(|_| async {})
-            .start()
-            .unwrap();
+    let tasks_before = tasks();
+
+    for (network, longest_shutdown, outcome) in [
+        // The shutdown lasts as long as the notice to the followers.
+        (Network::Up, seconds(3), ReleaseOutcome::Released),
+        // The elector retries the release until the lease has expired.
+        (Network::Down, seconds(13), ReleaseOutcome::Unknown),
+    ] {
+        start_case(&network);
+        let builder = Elector::builder(&locks, format!("e-{network:?}")).on_elected(work_until_cancelled);
+        let running = builder.on_leader_changed(|_| async {}).start().unwrap();
         let elector = running.elector().clone();
         elector.shutdown_on_signal().unwrap();
         drop(running);
         elector.wait_for_leadership().await.unwrap();
-        assert!(tasks() > idle);
-        if network == "down" {
-            locks.faults.set(|_| Fault::LoseRequest);
+        assert_in(tasks(), tasks_before + 1.., "the number of tasks while the service runs");
+        if network == Network::Down {
+            cut(&locks.faults);
         }
-        let start = Instant::now();
-        within(60_000, elector.shutdown()).await;
-        // With a network, the end is announced first. Without it, the release is retried until the lease ends.
-        let bound = if network == "up" { 3 } else { 13 };
-        assert!(start.elapsed() <= Duration::from_secs(bound), "{network}: {:?}", start.elapsed());
+
+        let began = Instant::now();
+        wait_at_most(60_000, "the shutdown", elector.shutdown()).await;
+
+        assert_in(began.elapsed(), ..=longest_shutdown, "the length of the shutdown");
         sleep(1).await;
-        assert_eq!(tasks(), idle, "network {network}: a task is left");
-        let expected = if network == "up" { ReleaseOutcome::Released } else { ReleaseOutcome::Unknown };
-        assert_eq!(elector.status().latest().last_release, Some(expected));
+        assert_eq!(tasks(), tasks_before, "the number of tasks after the shutdown");
+        assert_eq!(elector.status().latest().last_release, Some(outcome));
         assert_eq!(elector.status().latest().role, Role::Stopped(StopReason::ShutDown));
     }
 }
@@ -407,28 +477,31 @@ async fn shutdown_after_dropped_handle_leaves_no_tasks() {
 #[tokio::test(start_paused = true)]
 async fn client_shutdown_stops_its_electors() {
     let locks = candidate().await;
-    let (service, log) = Scripted::new(&[Term::Return]);
-    let leader = Elector::builder(&locks, "e").build().unwrap();
-    let running = leader.start(service).unwrap();
-    leader.wait_for_leadership().await.unwrap();
+    let (service, log) = ScriptedService::new(&[OnElected::Return]);
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let running = elector.start(service).unwrap();
+    elector.wait_for_leadership().await.unwrap();
     sleep(500).await;
+
     let report = locks.shutdown().await;
-    assert_eq!(report.unreleased().count(), 0);
-    within(10_000, running.join()).await.unwrap();
+
+    assert_eq!(report.unreleased().count(), 0, "the shutdown left leases unreleased: {report:?}");
+    wait_at_most(10_000, "the service to stop", running.join()).await.unwrap();
     assert_eq!(log.lines(), ["elected 1", "demoted 1 shut_down", "released 1 shut_down"]);
-    assert_eq!(leader.stopped().await, StopReason::ShutDown);
-    assert_eq!(kind(leader.wait_for_leadership().await), ErrorKind::ShutDown);
+    assert_eq!(elector.stopped().await, StopReason::ShutDown);
+    assert_eq!(kind(elector.wait_for_leadership().await), ErrorKind::ShutDown);
 }
 
-/// Creating the work's future may panic, too.
 #[tokio::test(start_paused = true)]
 async fn panic_while_creating_work_counts_as_failure() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
-    let work = |_: Leadership| -> std::future::Ready<WorkResult> { panic!("while it was created") };
-    let error = within(5_000, elector.run(work)).await.unwrap_err();
+    let work = |_: Leadership| -> std::future::Ready<WorkResult> { panic!("injected panic before the future exists") };
+
+    let error = wait_at_most(5_000, "`run` to return", elector.run(work)).await.unwrap_err();
+
     assert_eq!(error.kind(), ErrorKind::WorkFailed);
-    assert!(error.to_string().contains("while it was created"), "{error}");
+    assert_contains(&error.to_string(), "injected panic before the future exists");
     assert_eq!(elector.status().latest().last_end, Some(EndReason::WorkFailed));
 }
 
@@ -440,17 +513,22 @@ async fn status_is_final_after_shutdown() {
     elector.wait_for_leadership().await.unwrap();
     let mut status = elector.status();
     running.shutdown().await.unwrap();
-    let epoch = within(1, status.wait_for(|status| status.role.stop_reason().is_some())).await.unwrap().epoch;
+    let stopped = status.wait_for(|status| status.role.stop_reason().is_some());
+    let final_epoch = wait_at_most(1, "the status to show the stop", stopped).await.unwrap().epoch;
+
     elector.pause().await;
     elector.resume();
-    assert!(elector.hand_off().await.is_none());
+    assert_eq!(elector.hand_off().await, None, "a stopped elector has nothing to hand off");
     elector.shutdown().await;
+
     assert_eq!(kind(status.changed().await), ErrorKind::ShutDown);
-    let last = status.latest();
-    assert_eq!((last.epoch, last.role, last.is_paused), (epoch, Role::Stopped(StopReason::ShutDown), false));
+    let latest = status.latest();
+    assert_eq!(latest.epoch, final_epoch, "the epoch changed after the shutdown");
+    assert_eq!(latest.role, Role::Stopped(StopReason::ShutDown));
+    assert!(!latest.is_paused, "the status shows a pause that was requested after the shutdown");
 }
 
-/// `Leadership::advertise` applies to one term, in the record and in the leader's own status.
+/// `Leadership::advertise` applies only to the current term.
 #[tokio::test(start_paused = true)]
 async fn each_term_starts_with_configured_advertisement() {
     let locks = candidate().await;
@@ -458,148 +536,165 @@ async fn each_term_starts_with_configured_advertisement() {
     let leadership = elector.campaign().await.unwrap();
     leadership.advertise("http://two").unwrap();
     sleep(500).await;
-    assert_eq!(locks.get("e").await.unwrap().unwrap().data(), Some(&b"http://two"[..]));
+    let record = locks.get("e").await.unwrap().unwrap();
+    assert_eq!(record.data(), Some(&b"http://two"[..]), "the data in the record during the first term");
+
     leadership.resign().await;
-    let _leadership = elector.campaign().await.unwrap();
-    assert_eq!(locks.get("e").await.unwrap().unwrap().data(), Some(&b"http://one"[..]));
-    let own = elector.wait_for_leader().await.unwrap();
-    assert_eq!(own.advertised_text(), Some("http://one"), "status and record agree");
+    let _leadership = wait_for("the second term", elector.campaign()).await.unwrap();
+
+    let record = locks.get("e").await.unwrap().unwrap();
+    assert_eq!(record.data(), Some(&b"http://one"[..]), "the data in the record during the second term");
+    let leader = elector.wait_for_leader().await.unwrap();
+    assert_eq!(leader.advertised_text(), Some("http://one"), "the data in the status during the second term");
 }
 
-/// Work may return the error of a guard at the end of a leadership. That counts as stopped, not as failed.
+/// When a term ends, `guard` returns an error. Work that returns this error, directly or as the source of another
+/// error, has neither succeeded nor failed. So the elector does not stop, and adds no backoff.
 #[tokio::test(start_paused = true)]
 async fn work_ended_by_lost_leadership_is_not_failure() {
-    #[derive(Debug)]
-    struct Wrapped(dynamo_elector::Error);
-    impl std::fmt::Display for Wrapped {
-        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("the index was not rebuilt")
-        }
-    }
-    impl std::error::Error for Wrapped {
-        fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-            Some(&self.0)
-        }
-    }
-    let locks = candidate().await;
-    let builder = Elector::builder(&locks, "e").max_term(Duration::from_secs(10)).handoff_notice(Duration::ZERO);
-    let elector = builder.stop_after_success(true).stop_after_failure(true).build().unwrap();
-    let (starts, stopper) = (Arc::new(Mutex::new(Vec::new())), elector.clone());
-    let starts_log = Arc::clone(&starts);
-    let work = elector.run(async move |leadership| {
-        starts_log.lock().unwrap().push(Instant::now());
-        let round = starts_log.lock().unwrap().len();
-        if round == 6 {
-            let stopper = stopper.clone();
-            tokio::spawn(async move { stopper.shutdown().await });
-        }
-        let end = leadership.guard(std::future::pending::<()>()).await;
-        match round % 3 {
-            0 => end.map_err(Wrapped)?,
-            1 => end.map_err(|error| anyhow::Error::from(error).context("the index was not rebuilt"))?,
-            _ => end?,
-        }
-        Ok(())
-    });
-    within(120_000, work).await.unwrap();
-    let starts = starts.lock().unwrap().clone();
-    assert_eq!(starts.len(), 6, "work that was stopped neither succeeds nor fails");
-    for pair in starts.windows(2) {
-        let gap = (pair[1] - pair[0]).as_secs_f64() - 10.0;
-        assert!((2.5..5.5).contains(&gap), "the delay stays at one to two heartbeats: {gap}");
-    }
+    #[derive(Debug, thiserror::Error)]
+    #[error("the index was not rebuilt")]
+    struct IndexError(#[source] dynamo_elector::Error);
 
-    // While the elector leads, the same error is the work's own failure, for example if it comes from another lock.
-    let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
-    let work = elector.run(async |leadership| {
-        leadership.ensure(Duration::from_secs(3_600))?;
+    let locks = candidate().await;
+    let max_term = seconds(10);
+    let builder = Elector::builder(&locks, "e").max_term(max_term).handoff_notice(Duration::ZERO);
+    let elector = builder.stop_after_success(true).stop_after_failure(true).build().unwrap();
+    let mut starts = Vec::new();
+
+    let run = elector.run(async |leadership| {
+        starts.push(Instant::now());
+        let term = starts.len();
+        if term == 6 {
+            let elector = elector.clone();
+            tokio::spawn(async move { elector.shutdown().await });
+        }
+
+        let result = leadership.guard(pending::<()>()).await;
+        match term % 3 {
+            0 => result.map_err(IndexError)?,
+            1 => result.map_err(|error| anyhow::Error::from(error).context("the index was not rebuilt"))?,
+            _ => result?,
+        }
         Ok(())
     });
-    let error = within(10_000, work).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::WorkFailed);
+    wait_at_most(120_000, "the shutdown in the sixth term", run).await.unwrap();
+
+    assert_eq!(starts.len(), 6, "the elector must keep campaigning until the shutdown in the sixth term");
+    for pair in starts.windows(2) {
+        let wait = (pair[1] - pair[0]).saturating_sub(max_term);
+        assert_in(wait, millis(2_500)..millis(5_500), "the wait between two terms");
+    }
 }
 
-/// `tokio::spawn(elector.run(async |_| …))` does not compile, and `run_in_background` replaces it.
+/// While the term lasts, a `NotHeld` error is a failure of the work. It may come from another lock, for example.
+#[tokio::test(start_paused = true)]
+async fn not_held_error_during_term_is_failure() {
+    let locks = candidate().await;
+    let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
+    let run = elector.run(async |leadership| {
+        leadership.ensure(seconds(3_600))?;
+        Ok(())
+    });
+    let result = wait_at_most(10_000, "the failure to stop the elector", run).await;
+
+    assert_eq!(kind(result), ErrorKind::WorkFailed);
+}
+
+/// `run_in_background` replaces `tokio::spawn(elector.run(…))`, which does not compile for every async closure.
 #[tokio::test(start_paused = true)]
 async fn background_work_behaves_as_under_run() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (log, name) = (Log::default(), String::from("owned by the closure"));
-    let shared_log = log.clone();
-    let running = elector
-        .run_in_background(move |leadership| {
-            let (log, name) = (shared_log.clone(), name.clone());
-            async move {
-                log.add(format!("{name}, {}", leadership.fencing_token()));
-                match leadership.fencing_token() {
-                    1 => Ok(()),
-                    2 => Err("broken work".into()),
-                    _ => {
-                        leadership.cancelled().await;
-                        sleep(2_000).await;
-                        log.add("drained");
-                        Ok(())
-                    }
+    let log = Log::default();
+    let work_log = log.clone();
+    let owned_text = String::from("term");
+    let work = move |leadership: Leadership| {
+        let log = work_log.clone();
+        let text = owned_text.clone();
+        async move {
+            log.add(format!("{text} {}", leadership.fencing_token()));
+            match leadership.fencing_token() {
+                1 => Ok(()),
+                2 => Err("injected failure".into()),
+                _ => {
+                    leadership.cancelled().await;
+                    sleep(2_000).await;
+                    log.add("drained");
+                    Ok(())
                 }
             }
-        })
-        .unwrap();
+        }
+    };
+
+    let running = elector.run_in_background(work).unwrap();
     assert_eq!(kind(elector.run_in_background(|_| async { Ok(()) })), ErrorKind::Busy);
+
     sleep(30_000).await;
-    assert_eq!(elector.leadership().unwrap().fencing_token(), 3);
+    let fencing_token = elector.leadership().map(|view| view.fencing_token());
+    assert_eq!(fencing_token, Some(3), "a new term must follow both the success and the failure");
+
     running.shutdown().await.unwrap();
-    let terms = [1, 2, 3].map(|token| format!("owned by the closure, {token}"));
-    assert_eq!(
-        log.lines(),
-        [&terms[..], &["drained".to_owned()]].concat(),
-        "the shutdown returns after the work has drained"
-    );
-    assert!(locks.get("e").await.unwrap().unwrap().is_released());
+    assert_eq!(log.lines(), ["term 1", "term 2", "term 3", "drained"], "the shutdown must wait for the drain");
+    assert_released(locks.get("e").await.unwrap());
 }
 
-/// Usage that works but is probably a mistake is logged once, with advice.
+#[track_caller]
+fn assert_logged(lines: &Lines, warning: &str, times: usize) {
+    let text = lines.text();
+    let count = text.lines().filter(|line| line.contains(warning)).count();
+    assert_eq!(count, times, "the number of lines with {warning:?} in this log:\n{text}");
+}
+
+/// The elector warns about usage that works but is probably a mistake.
 #[tokio::test(start_paused = true)]
 async fn usage_warnings_are_logged_once() {
-    let (lines, _guard) = Lines::record();
+    let (lines, _recording) = Lines::record();
     let locks = candidate().await;
-    let elector = Elector::builder(&locks, "e").drain_timeout(Duration::from_millis(500)).build().unwrap();
-    let count = |what: &str| lines.text().lines().filter(|line| line.contains(what)).count();
-    let background = elector.run_in_background(|_| async { Ok(()) }).unwrap();
-    sleep(60_000).await;
-    assert_eq!(count("keeps returning immediately"), 1, "{}", lines.text());
-    background.shutdown().await.unwrap();
 
-    let elector = Elector::builder(&locks, "f").drain_timeout(Duration::from_millis(500)).build().unwrap();
-    let hanging = elector.run_in_background(|leadership| async move {
+    // The work returns immediately in every term.
+    let elector = Elector::builder(&locks, "e").drain_timeout(millis(500)).build().unwrap();
+    let running = elector.run_in_background(|_| async { Ok(()) }).unwrap();
+    sleep(60_000).await;
+    assert_logged(&lines, "keeps returning immediately", 1);
+    running.shutdown().await.unwrap();
+
+    // The work ignores its cancellation token in three terms.
+    let elector = Elector::builder(&locks, "f").drain_timeout(millis(500)).build().unwrap();
+    let ignore_cancellation = |leadership| async move {
         let _leadership = leadership;
-        std::future::pending().await
-    });
-    let hanging = hanging.unwrap();
+        pending().await
+    };
+    let running = elector.run_in_background(ignore_cancellation).unwrap();
     for _ in 0..3 {
-        elector.wait_for_leadership().await.unwrap();
+        wait_for("the next term", elector.wait_for_leadership()).await.unwrap();
         elector.hand_off().await;
         sleep(15_000).await;
     }
-    assert_eq!(count("was dropped at the drain deadline"), 1, "{}", lines.text());
-    elector.wait_for_leadership().await.unwrap();
+    assert_logged(&lines, "was dropped at the drain deadline", 1);
+
+    // A view outlives the drain, which prevents the release.
+    wait_for("the next term", elector.wait_for_leadership()).await.unwrap();
     let view = elector.leadership().unwrap();
     elector.hand_off().await;
     sleep(1).await;
-    assert_eq!(count("no release was written"), 1, "{}", lines.text());
+    assert_logged(&lines, "no release was written", 1);
     drop(view);
-    hanging.shutdown().await.unwrap();
+    running.shutdown().await.unwrap();
 
-    let one = Elector::builder(&locks, "g").build().unwrap();
+    // One client has two electors for the same election.
+    let _first = Elector::builder(&locks, "g").build().unwrap();
     sleep(1).await;
-    assert_eq!(count("another elector"), 0, "each name has only one elector");
-    let two = Elector::builder(&locks, "g").build().unwrap();
+    assert_logged(&lines, "another elector", 0);
+    let _second = Elector::builder(&locks, "g").build().unwrap();
     sleep(1).await;
-    assert_eq!(count("another elector"), 1, "{}", lines.text());
-    drop((one, two));
+    assert_logged(&lines, "another elector", 1);
 }
 
-/// An elector whose `on_leader_changed` takes a second when the leader is gone, and then writes to the log.
-async fn lead_with_slow_listener(locks: &LockClient, log: &Log) -> (Elector, Leadership) {
+/// Wins a term and resigns. Told that no process leads, the elector's `on_leader_changed` takes one second and then
+/// logs "returned".
+async fn resign_with_slow_callback(locks: &LockClient, log: &Log) -> Elector {
     let log = log.clone();
     let builder = Elector::builder(locks, "e").on_leader_changed(move |leader| {
         let log = log.clone();
@@ -611,43 +706,52 @@ async fn lead_with_slow_listener(locks: &LockClient, log: &Log) -> (Elector, Lea
         }
     });
     let elector = builder.build().unwrap();
+
     let leadership = elector.campaign().await.unwrap();
     sleep(100).await;
-    (elector, leadership)
+    drop(leadership);
+    elector
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_concurrent_shutdown_waits_for_on_leader_changed() {
-    let (locks, log) = (candidate().await, Log::default());
-    let (elector, leadership) = lead_with_slow_listener(&locks, &log).await;
-    drop(leadership);
+    let locks = candidate().await;
+    let log = Log::default();
+    let elector = resign_with_slow_callback(&locks, &log).await;
 
-    let shut_down = async || {
+    let log_after_shutdown = async || {
         elector.shutdown().await;
-        log.count("returned")
+        log.lines()
     };
-    assert_eq!(tokio::join!(shut_down(), shut_down()), (1, 1));
+    let (first, second) = tokio::join!(log_after_shutdown(), log_after_shutdown());
+
+    assert_eq!(first, ["returned"], "the first shutdown must wait for the callback");
+    assert_eq!(second, ["returned"], "the second shutdown must wait for the callback");
 }
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_on_leader_changed_after_an_earlier_one_was_dropped() {
-    let (locks, log) = (candidate().await, Log::default());
-    let (elector, leadership) = lead_with_slow_listener(&locks, &log).await;
-    drop(leadership);
+    let locks = candidate().await;
+    let log = Log::default();
+    let elector = resign_with_slow_callback(&locks, &log).await;
 
-    tokio::time::timeout(Duration::from_millis(500), elector.shutdown()).await.unwrap_err();
+    assert_pending_for(500, "the first shutdown", elector.shutdown()).await;
     elector.shutdown().await;
-    assert_eq!(log.lines(), ["returned"]);
+
+    assert_eq!(log.lines(), ["returned"], "the second shutdown must wait for the callback");
 }
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_in_on_leader_changed_does_not_wait_for_itself() {
-    let (locks, log) = (candidate().await, Log::default());
-    let own_elector = Arc::new(std::sync::OnceLock::<Elector>::new());
+    let locks = candidate().await;
+    let log = Log::default();
+    let own_elector = Arc::new(OnceLock::<Elector>::new());
     let builder = Elector::builder(&locks, "e").on_leader_changed({
-        let (own_elector, log) = (own_elector.clone(), log.clone());
+        let own_elector = Arc::clone(&own_elector);
+        let log = log.clone();
         move |leader| {
-            let (elector, log) = (own_elector.get().unwrap().clone(), log.clone());
+            let elector = own_elector.get().unwrap().clone();
+            let log = log.clone();
             async move {
                 if leader.is_none() {
                     elector.shutdown().await;
@@ -659,10 +763,11 @@ async fn shutdown_in_on_leader_changed_does_not_wait_for_itself() {
     let elector = own_elector.get_or_init(|| builder.build().unwrap());
     let leadership = elector.campaign().await.unwrap();
     sleep(100).await;
-    drop(leadership);
 
-    let start = Instant::now();
+    drop(leadership);
+    let began = Instant::now();
     elector.shutdown().await;
-    assert_eq!(log.lines(), ["returned"]);
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+
+    assert_eq!(log.lines(), ["returned"], "the shutdown in the callback must return");
+    assert_in(began.elapsed(), ..seconds(1), "the length of the shutdown");
 }

@@ -1,4 +1,4 @@
-//! Which candidate leads: preferred replicas, pauses, handoffs, and the watchdog.
+//! Which candidate leads, and when: campaign delays, pauses, resignations, the maximum term and suspended machines.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,68 +10,89 @@ use dynamo_elector::{
 use futures::FutureExt;
 use tokio::time::Instant;
 
+use super::checks::{
+    assert_contains, assert_in, assert_invalid, assert_leads, assert_released, assert_valid, start_case, wait_at_most,
+    wait_for,
+};
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Idle, claims, kind, sleep, within};
+use crate::support::{Idle, claims, drop_after, kind, millis, seconds, since, sleep, slow};
 
-/// Replicas of one service, each with its campaign delay.
-async fn replicas(delays: &[u64]) -> Vec<(TestClient, ServiceHandle)> {
+struct Replica {
+    _locks: TestClient,
+    service: ServiceHandle,
+}
+
+impl Replica {
+    fn elector(&self) -> &Elector {
+        self.service.elector()
+    }
+
+    fn leads(&self) -> bool {
+        self.elector().status().latest().is_leader()
+    }
+}
+
+/// Starts one replica of the same election for each campaign delay.
+async fn start_replicas(campaign_delays: &[Duration]) -> Vec<Replica> {
     let engine = Embedded::in_memory().unwrap();
     let mut replicas = Vec::new();
-    for (seed, delay) in (1..).zip(delays) {
+    for (seed, delay) in (1..).zip(campaign_delays) {
         let locks = candidate().on(&engine).seed(seed).await;
-        let service = Elector::builder(&locks, "e").campaign_delay(Duration::from_millis(*delay)).start().unwrap();
-        replicas.push((locks, service));
+        let service = Elector::builder(&locks, "e").campaign_delay(*delay).start().unwrap();
+        replicas.push(Replica { _locks: locks, service });
     }
     replicas
 }
 
-fn leads(replica: &(TestClient, ServiceHandle)) -> bool {
-    replica.1.elector().status().latest().is_leader()
-}
-
-async fn leader_of(replicas: &[(TestClient, ServiceHandle)]) -> usize {
-    let one_leads = within(60_000, async {
+/// Waits until exactly one replica leads, and returns its index.
+#[track_caller]
+fn wait_for_sole_leader(replicas: &[Replica]) -> impl Future<Output = usize> {
+    wait_at_most(60_000, "exactly one leader", async move {
         loop {
-            let leaders: Vec<usize> = (0..replicas.len()).filter(|index| leads(&replicas[*index])).collect();
+            let leaders: Vec<usize> = (0..replicas.len()).filter(|index| replicas[*index].leads()).collect();
             if let [leader] = leaders[..] {
                 return leader;
             }
             sleep(10).await;
         }
-    });
-    one_leads.await
+    })
 }
 
 #[tokio::test(start_paused = true)]
 async fn preferred_replica_wins_election_when_healthy() {
     for preferred in 0..3 {
-        let mut delays = [3_000, 3_000, 3_000];
-        delays[preferred] = 0;
-        let replicas = replicas(&delays).await;
-        assert_eq!(leader_of(&replicas).await, preferred, "at first");
-        // A handoff goes to another replica, despite its delay.
-        replicas[preferred].1.elector().hand_off().await;
-        let other = leader_of(&replicas).await;
-        assert_ne!(other, preferred);
-        // A leader is not deposed for a preferred replica, but that replica wins the next election.
+        start_case(preferred);
+        let mut delays = [seconds(3); 3];
+        delays[preferred] = Duration::ZERO;
+        let replicas = start_replicas(&delays).await;
+        assert_eq!(wait_for_sole_leader(&replicas).await, preferred, "the replica without a delay must win");
+
+        replicas[preferred].elector().hand_off().await;
+        let other = wait_for_sole_leader(&replicas).await;
+        assert_ne!(other, preferred, "a handoff must go to another replica, despite its campaign delay");
+
+        // The preferred replica does not depose a leader.
         sleep(30_000).await;
-        assert!(leads(&replicas[other]));
-        replicas[other].1.elector().hand_off().await;
-        let began = Instant::now();
-        assert_eq!(leader_of(&replicas).await, preferred, "again");
-        assert!(began.elapsed() < Duration::from_millis(1_500), "within a poll: {:?}", began.elapsed());
+        assert_leads(replicas[other].elector());
+
+        // The preferred replica wins the next election within about one poll period.
+        replicas[other].elector().hand_off().await;
+        let released_at = Instant::now();
+        assert_eq!(wait_for_sole_leader(&replicas).await, preferred, "the replica without a delay must win again");
+        assert_in(released_at.elapsed(), ..millis(1_500), "the time until the preferred replica leads again");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn delayed_replica_leads_after_its_campaign_delay() {
     let locks = candidate().seed(9).await;
-    let elector = Elector::builder(&locks, "e").campaign_delay(Duration::from_secs(7)).build().unwrap();
+    let elector = Elector::builder(&locks, "e").campaign_delay(seconds(7)).build().unwrap();
+
     let began = Instant::now();
-    let leadership = within(20_000, elector.campaign()).await.unwrap();
-    let took = began.elapsed();
-    assert!(took >= Duration::from_secs(7) && took < Duration::from_millis(7_100), "by its own timer: {took:?}");
-    drop(leadership);
+    let _leadership = wait_at_most(20_000, "the election", elector.campaign()).await.unwrap();
+
+    // The claim follows the end of the delay immediately, without waiting for the next poll.
+    assert_in(began.elapsed(), seconds(7)..millis(7_100), "the length of a campaign with a delay of 7 s");
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,182 +100,222 @@ async fn paused_candidate_follows_without_claiming() {
     let [one, two] = candidate().pair().await;
     let leader = Elector::builder(&one, "e").advertise("http://one").start().unwrap();
     leader.elector().wait_for_leadership().await.unwrap();
+
+    // A candidate can be paused before its first campaign. It still observes the leader.
     let paused = Elector::builder(&two, "e").build().unwrap();
-    // Works before the first campaign, too.
     paused.pause().await;
     let running = paused.start(Idle).unwrap();
-    assert_eq!(paused.wait_for_leader().await.unwrap().advertised_text(), Some("http://one"));
+    let seen_leader = wait_for("the paused candidate to see the leader", paused.wait_for_leader()).await.unwrap();
+    assert_eq!(seen_leader.advertised_text(), Some("http://one"));
+
+    // The paused candidate leaves the released lease unclaimed.
     leader.shutdown().await.unwrap();
     sleep(120_000).await;
     let status = paused.status().latest();
-    assert_eq!((status.role, status.leader.clone(), status.is_paused), (Role::Follower, None, true));
-    assert!(paused.health().is_ready, "readiness is not candidacy: {:?}", paused.health());
-    assert!(!two.faults.calls().iter().any(|(call, _)| claims(call)));
-    let resumed = Instant::now();
+    assert_eq!(status.role, Role::Follower, "a paused candidate must not lead");
+    assert_eq!(status.leader, None, "the leader has released its lease");
+    assert!(status.is_paused, "the status must show the pause");
+    assert!(paused.health().is_ready, "a pause must not affect readiness: {:?}", paused.health());
+    let sent_claims: Vec<_> = since(&two.faults, 0).into_iter().filter(claims).collect();
+    assert!(sent_claims.is_empty(), "the paused candidate sent claims: {sent_claims:?}");
+
+    // A resumed candidate claims immediately, without waiting for its next poll.
+    let resumed_at = Instant::now();
     paused.resume();
-    within(1_000, paused.wait_for_leadership()).await.unwrap();
-    assert!(resumed.elapsed() < Duration::from_millis(100), "at once, not at the next poll: {:?}", resumed.elapsed());
-    assert!(!paused.status().latest().is_paused);
+    wait_at_most(1_000, "the resumed candidate to lead", paused.wait_for_leadership()).await.unwrap();
+    assert_in(resumed_at.elapsed(), ..millis(100), "the time from `resume` to the election");
+    assert!(!paused.status().latest().is_paused, "the status still shows the pause");
     running.shutdown().await.unwrap();
 }
 
-/// A standby reports a missing permission before it is needed for a failover.
+/// A standby reports a missing write permission before a failover needs that permission.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn standby_without_write_permission_is_not_ready() {
     let [one, two] = candidate().pair().await;
     let leader = Elector::builder(&one, "e").start().unwrap();
     leader.elector().wait_for_leadership().await.unwrap();
+    let standby_writes = || since(&two.faults, 0).iter().filter(|call| call.operation == "UpdateItem").count();
+
     two.faults.set(|call| if call.operation == "UpdateItem" { Fault::AccessDenied } else { Fault::Deliver });
     let standby = Elector::builder(&two, "e").start().unwrap().into_elector();
-    for after in [1_000, 5_000, 54_000] {
-        sleep(after).await;
-        let (health, status) = (standby.health(), standby.status().latest());
-        assert!(!health.is_ready && health.is_live, "{health:?}");
-        assert!(health.problems[0].contains("dynamodb:UpdateItem"), "{health:?}");
-        assert_eq!(status.last_error.as_ref().unwrap().kind, ErrorKind::AccessDenied, "although its reads succeed");
+    for wait in [1_000, 5_000, 54_000] {
+        sleep(wait).await;
+
+        let health = standby.health();
+        assert!(!health.is_ready, "a standby that can't write must not be ready: {health:?}");
+        assert!(health.is_live, "a missing permission must not fail liveness: {health:?}");
+        assert_contains(&health.problems[0], "dynamodb:UpdateItem");
+        let status = standby.status().latest();
+        let error = status.last_error.as_ref().map(|error| error.kind);
+        assert_eq!(error, Some(ErrorKind::AccessDenied), "successful reads must not clear the error");
         assert_eq!(status.role, Role::Follower);
     }
-    let attempts = two.faults.calls().iter().filter(|(call, _)| call.operation == "UpdateItem").count();
-    assert!((2..=7).contains(&attempts), "{attempts} attempts in a minute: only a person can fix permissions");
+    // The standby retries rarely, because only an administrator can fix a permission.
+    assert_in(standby_writes(), 2..=7, "the number of denied writes in a minute");
+
+    // An administrator grants the permission.
     two.faults.set(|_| Fault::Deliver);
     sleep(15_000).await;
-    assert!(standby.health().is_ready && standby.status().latest().last_error.is_none(), "{:?}", standby.health());
-    let attempts = two.faults.calls().len();
+    assert!(standby.health().is_ready, "the standby must become ready: {:?}", standby.health());
+    let error = standby.status().latest().last_error.clone();
+    assert!(error.is_none(), "the status still shows an error: {error:?}");
+
+    let writes_before = standby_writes();
     sleep(600_000).await;
-    assert!(
-        two.faults.calls()[attempts..].iter().all(|(call, _)| call.operation != "UpdateItem"),
-        "the permission is checked only until it is confirmed"
-    );
-    assert_eq!(leader.elector().leadership().unwrap().fencing_token(), 1, "the leader was not disturbed");
+    assert_eq!(standby_writes(), writes_before, "the standby must stop checking a permission that is confirmed");
+    let fencing_token = leader.elector().leadership().map(|view| view.fencing_token());
+    assert_eq!(fencing_token, Some(1), "the standby's checks must not end the leader's term");
+
     standby.shutdown().await;
     leader.shutdown().await.unwrap();
 }
 
-/// A claim is in flight when the candidate is paused. It is applied, and released before any work starts.
+/// The candidate is paused while its claim is in flight. It releases the lease without starting any work.
 #[tokio::test(start_paused = true)]
 async fn claim_won_while_paused_is_released() {
     let locks = candidate().await;
-    locks.faults.set(|call| match call.operation.as_str() {
-        "UpdateItem" => Fault::Delay { request: Duration::from_millis(10), response: Duration::from_millis(500) },
-        _ => Fault::Deliver,
-    });
+    locks.faults.set(|call| if call.operation == "UpdateItem" { slow(10, 500) } else { Fault::Deliver });
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let campaign = elector.clone();
-    let won = tokio::spawn(async move { campaign.campaign().await.map(|leadership| leadership.fencing_token()) });
-    while locks.get("e").await.unwrap().is_none() {
-        sleep(5).await;
-    }
+    let candidate = elector.clone();
+    let campaign = tokio::spawn(async move { candidate.campaign().await.map(|leadership| leadership.fencing_token()) });
+    let claim_is_applied = async {
+        while locks.get("e").await.unwrap().is_none() {
+            sleep(5).await;
+        }
+    };
+    wait_at_most(10_000, "the claim to be applied", claim_is_applied).await;
+
     elector.pause().await;
     sleep(5_000).await;
-    assert!(!won.is_finished());
-    assert!(locks.get("e").await.unwrap().unwrap().is_released());
+
+    assert!(!campaign.is_finished(), "the campaign of a paused candidate returned {:?}", campaign.await);
+    assert_released(locks.get("e").await.unwrap());
     assert_eq!(elector.status().latest().last_end, Some(EndReason::Paused));
+
     elector.resume();
-    assert_eq!(within(10_000, won).await.unwrap().unwrap(), 2);
+    let fencing_token = wait_at_most(10_000, "the resumed candidate to lead", campaign).await.unwrap().unwrap();
+    assert_eq!(fencing_token, 2, "the released claim has used the first fencing token");
 }
 
-/// After a resignation the candidate waits for a poll or two, so that others can claim first. This also holds for calls
-/// of `campaign`.
+/// After a resignation, `campaign` waits for one to two heartbeat intervals. Followers read the record once per
+/// heartbeat interval, so each of them sees the release first.
 #[tokio::test(start_paused = true)]
 async fn resigned_leader_lets_others_claim_first() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
+
     for _ in 0..5 {
         elector.campaign().await.unwrap().resign().await;
-        let began = Instant::now();
-        let again = elector.campaign().await.unwrap();
-        let pause = began.elapsed();
-        // Each follower reads the record once a heartbeat, so all of them have seen the release.
-        assert!(pause >= Duration::from_millis(2_490) && pause < Duration::from_millis(5_100), "{pause:?}");
-        // After an involuntary loss the candidate claims at once.
+        let resigned_at = Instant::now();
+        let leadership = wait_for("the election after the resignation", elector.campaign()).await.unwrap();
+        assert_in(resigned_at.elapsed(), millis(2_490)..millis(5_100), "the wait after a resignation");
+
+        // After a forced end, the candidate claims immediately.
         locks.force_release("e").await.unwrap();
-        again.cancelled().await;
-        drop(again);
-        let began = Instant::now();
-        let again = elector.campaign().await.unwrap();
-        assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
-        again.resign().await;
+        wait_for("the forced release to fire the cancellation token", leadership.cancelled()).await;
+        drop(leadership);
+        let lost_at = Instant::now();
+        let leadership = wait_for("the election after the forced end", elector.campaign()).await.unwrap();
+        assert_in(lost_at.elapsed(), ..millis(100), "the wait after a forced end");
+        leadership.resign().await;
     }
 }
 
-/// The wait lasts for one lease in total. A campaign that is cancelled early and repeated does not restart the wait.
+/// After a handoff, the old leader waits for a successor for one lease in total. Dropping and repeating the campaign
+/// does not restart that wait.
 #[tokio::test(start_paused = true)]
 async fn leader_leads_again_after_handoff_without_successor() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
+
     elector.campaign().await.unwrap().hand_off().await;
-    let began = Instant::now();
-    let again = loop {
-        if let Ok(won) = tokio::time::timeout(Duration::from_secs(3), elector.campaign()).await {
-            break won.unwrap();
+    let released_at = Instant::now();
+    let short_campaigns = async {
+        loop {
+            if let Some(result) = drop_after(3_000, elector.campaign()).await {
+                return result.unwrap();
+            }
         }
     };
-    let waited = began.elapsed();
-    assert!(waited >= Duration::from_millis(9_900) && waited <= Duration::from_secs(13), "{waited:?}");
-    // Long after a handoff, the candidate no longer yields to others.
-    again.hand_off().await;
+    let leadership = wait_for("one of the short campaigns to win", short_campaigns).await;
+    assert_in(released_at.elapsed(), millis(9_900)..=seconds(13), "the wait for a successor");
+
+    // A campaign that starts long after the handoff does not wait.
+    leadership.hand_off().await;
     sleep(60_000).await;
     let began = Instant::now();
-    let _leads = elector.campaign().await.unwrap();
-    assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+    let _leadership = wait_for("the late campaign to win", elector.campaign()).await.unwrap();
+    assert_in(began.elapsed(), ..millis(100), "the length of a campaign a minute after the handoff");
 }
 
-/// When the whole process is suspended, the watchdog does not trip after a single late check.
+/// A suspend makes one check of the watchdog late. One late check must not end the term.
 #[tokio::test(start_paused = true)]
 async fn suspend_does_not_trip_watchdog() {
     let locks = candidate().await;
-    let elector = Elector::builder(&locks, "e").watchdog_timeout(Duration::from_secs(3)).build().unwrap();
+    let elector = Elector::builder(&locks, "e").watchdog_timeout(seconds(3)).build().unwrap();
     let running = elector.start(Idle).unwrap();
     elector.wait_for_leadership().await.unwrap();
+
     for _ in 0..5 {
         sleep(20_000).await;
-        // Longer than the watchdog's timeout, shorter than the lease.
-        locks.suspend(Duration::from_secs(4));
+        // The suspend is longer than the watchdog timeout, but shorter than the lease.
+        locks.suspend(seconds(4));
     }
     sleep(20_000).await;
-    assert!(elector.status().latest().is_leader(), "{:?}", elector.status().latest().last_end);
-    assert_eq!(elector.status().latest().fencing_token(), Some(1));
+
+    assert_leads(&elector);
+    assert_eq!(elector.status().latest().fencing_token(), Some(1), "the first term must still last");
     running.shutdown().await.unwrap();
 }
 
-/// R9, clocks count suspended time: the machine is suspended for longer than the lease. The first check of validity
-/// afterwards fails, whatever the timers do. Within 250 ms the token, the status and the transitions report the loss.
+/// The machine is suspended for longer than the lease. Validity checks read a clock that counts suspended time, so they
+/// fail immediately (R9). The cancellation token and the role follow within 250 ms.
 #[tokio::test(start_paused = true)]
 async fn status_reports_lost_leadership_after_suspend() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
     sleep(5_000).await;
+    assert_leads(&elector);
+    assert_valid(&leadership);
     let mut status = elector.status();
-    assert!(status.latest().is_leader() && leadership.is_valid());
-    let snapshot = status.latest();
-    locks.suspend(Duration::from_secs(20));
-    assert!(!leadership.is_valid() && !snapshot.is_leader(), "validity follows the clock, not a timer");
-    let thawed = Instant::now();
-    within(1_000, status.wait_for(|status| status.role != Role::Leader)).await.unwrap();
-    assert!(thawed.elapsed() <= Duration::from_millis(260), "{:?}", thawed.elapsed());
-    assert!(leadership.cancelled().now_or_never().is_some());
+    let earlier_status = status.latest();
+
+    locks.suspend(seconds(20));
+
+    assert_invalid(&leadership);
+    assert!(!earlier_status.is_leader(), "`Status::is_leader` is still true after a suspend beyond the lease");
+
+    let woke_at = Instant::now();
+    let demotion = status.wait_for(|status| status.role != Role::Leader);
+    wait_at_most(1_000, "the demotion after the suspend", demotion).await.unwrap();
+    assert_in(woke_at.elapsed(), ..=millis(260), "the time from the end of the suspend to the demotion");
+    assert!(leadership.cancelled().now_or_never().is_some(), "the cancellation token has not fired");
     assert_eq!(leadership.end_reason(), Some(EndReason::Deadline));
 }
 
-/// R9: the hard deadline passes during a suspend and still ends the term. No response is in flight that could wake the
-/// keeper.
+/// The hard deadline passes during a suspend, while work drains. The keeper ends the drain within 250 ms, although no
+/// response is in flight that could wake it (R9).
 #[tokio::test(start_paused = true)]
 async fn hard_deadline_is_enforced_right_after_suspend() {
-    for timing in [Timing::default(), Timing::builder().lease(Duration::from_secs(600)).build().unwrap()] {
+    for timing in [Timing::default(), Timing::builder().lease(seconds(600)).build().unwrap()] {
+        start_case(timing);
         let locks = candidate().with(|settings| settings.timing(timing)).await;
         let elector = Elector::builder(&locks, "e").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
         locks.faults.set(|_| Fault::ServerError);
-        leadership.cancelled().await;
+        wait_for("the deadline to fire the cancellation token", leadership.cancelled()).await;
         sleep(100).await;
-        assert!(elector.status().latest().last_release.is_none(), "work is still draining");
+        assert_eq!(elector.status().latest().last_release, None, "the drain must last until the hard deadline");
+
         locks.suspend(timing.hard_limit() - timing.validity());
-        let thawed = Instant::now();
+        let woke_at = Instant::now();
         let mut status = elector.status();
-        within(300_000, status.wait_for(|status| status.last_release.is_some())).await.unwrap();
-        assert!(thawed.elapsed() <= Duration::from_millis(260), "{timing:?}: {:?}", thawed.elapsed());
+        let drain_end = status.wait_for(|status| status.last_release.is_some());
+        wait_at_most(300_000, "the end of the drain", drain_end).await.unwrap();
+
+        assert_in(woke_at.elapsed(), ..=millis(260), "the length of the drain after a suspend past the hard deadline");
         assert_eq!(elector.status().latest().last_release, Some(ReleaseOutcome::Expired));
         drop(leadership);
     }
@@ -264,52 +325,70 @@ async fn hard_deadline_is_enforced_right_after_suspend() {
 async fn out_of_range_elector_settings_are_rejected() {
     let locks = candidate().await;
     let builder = || Elector::builder(&locks, "e");
-    let long = Duration::from_secs(3_601);
-    for (name, result) in [
-        ("delay", builder().campaign_delay(long).build()),
-        ("max_term", builder().max_term(Duration::from_millis(9_999)).build()),
-        ("watchdog", builder().watchdog_timeout(Duration::from_millis(1_999)).build()),
-        ("advertised", builder().advertise(vec![0; 4_097]).build()),
-    ] {
-        assert_eq!(kind(result), ErrorKind::InvalidInput, "{name}");
-    }
-    assert!(builder().campaign_delay(long - Duration::from_secs(1)).build().is_ok());
-    let widest = builder().max_term(Duration::MAX).watchdog_timeout(Duration::MAX).drain_timeout(Duration::MAX);
-    let elector = widest.build().unwrap();
+
+    assert_eq!(kind(builder().campaign_delay(seconds(3_601)).build()), ErrorKind::InvalidInput);
+    assert_eq!(kind(builder().max_term(millis(9_999)).build()), ErrorKind::InvalidInput);
+    assert_eq!(kind(builder().watchdog_timeout(millis(1_999)).build()), ErrorKind::InvalidInput);
+    assert_eq!(kind(builder().advertise(vec![0; 4_097]).build()), ErrorKind::InvalidInput);
+}
+
+#[tokio::test(start_paused = true)]
+async fn longest_elector_settings_are_accepted() {
+    let locks = candidate().await;
+    let builder = || Elector::builder(&locks, "e");
+    builder().campaign_delay(seconds(3_600)).build().expect("a campaign delay of one hour must be accepted");
+
+    let longest = builder().max_term(Duration::MAX).watchdog_timeout(Duration::MAX).drain_timeout(Duration::MAX);
+    let elector = longest.build().unwrap();
     let running = elector.start(Idle).unwrap();
     sleep(100_000).await;
-    assert!(elector.status().latest().is_leader());
-    assert_eq!(running.shutdown().await.map_err(|error| error.kind()), Ok(()));
+    assert_leads(&elector);
+
+    running.shutdown().await.expect("the shutdown must succeed");
     assert_eq!(elector.stopped().await, StopReason::ShutDown);
 }
 
-/// One of the followers takes over before the old leader claims again, even if the end was not announced.
+/// At the end of a maximum term, the follower takes over before the old leader claims again, with or without a notice.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn max_term_gives_other_replicas_a_turn() {
-    let timings = [Timing::default(), Timing::economy()];
-    for (timing, is_announced) in timings.into_iter().flat_map(|timing| [(timing, true), (timing, false)]) {
-        let engine = Embedded::in_memory().unwrap();
-        let leaders = Arc::new(Mutex::new(Vec::new()));
-        let mut clients = Vec::new();
-        for seed in 1..3 {
-            let locks = candidate().on(&engine).seed(seed).with(|settings| settings.timing(timing)).await;
-            let elector = Elector::builder(&locks, "e").max_term(Duration::from_secs(30));
-            let elector = if is_announced { elector } else { elector.handoff_notice(Duration::ZERO) };
-            let log = Arc::clone(&leaders);
-            let running = elector.build().unwrap().run_in_background(move |leadership| {
-                log.lock().unwrap().push(seed);
-                async move {
-                    leadership.cancelled().await;
-                    Ok(())
-                }
-            });
-            drop(running.unwrap());
-            clients.push(locks);
+    #[derive(Debug, Clone, Copy)]
+    enum Notice {
+        Default,
+        Disabled,
+    }
+
+    for timing in [Timing::default(), Timing::economy()] {
+        for notice in [Notice::Default, Notice::Disabled] {
+            start_case((timing, notice));
+            let engine = Embedded::in_memory().unwrap();
+            let leaders = Arc::new(Mutex::new(Vec::new()));
+            let mut clients = Vec::new();
+            for replica in 1..=2 {
+                let locks = candidate().on(&engine).seed(replica).with(|settings| settings.timing(timing)).await;
+                let builder = Elector::builder(&locks, "e").max_term(seconds(30));
+                let builder = match notice {
+                    Notice::Default => builder,
+                    Notice::Disabled => builder.handoff_notice(Duration::ZERO),
+                };
+                let leaders = Arc::clone(&leaders);
+                let running = builder.build().unwrap().run_in_background(move |leadership| {
+                    leaders.lock().unwrap().push(replica);
+                    async move {
+                        leadership.cancelled().await;
+                        Ok(())
+                    }
+                });
+                drop(running.unwrap());
+                clients.push(locks);
+            }
+
+            sleep(400_000).await;
+
+            let leaders = leaders.lock().unwrap().clone();
+            assert_in(leaders.len(), 10.., "the number of terms in 400 s");
+            assert!(leaders.windows(2).all(|pair| pair[0] != pair[1]), "a replica led twice in a row: {leaders:?}");
         }
-        sleep(400_000).await;
-        let leaders = leaders.lock().unwrap().clone();
-        assert!(leaders.len() >= 10 && leaders.windows(2).all(|pair| pair[0] != pair[1]), "{timing:?}: {leaders:?}");
     }
 }
 
@@ -318,47 +397,54 @@ async fn resume_during_notice_does_not_keep_term() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").start().unwrap().into_elector();
     elector.wait_for_leadership().await.unwrap();
-    let candidate = elector.clone();
-    let paused = tokio::spawn(async move { candidate.pause().await });
+    let leader = elector.clone();
+    let pause = tokio::spawn(async move { leader.pause().await });
     sleep(100).await;
+
     elector.resume();
-    within(4_000, paused).await.unwrap();
-    assert_eq!(elector.status().latest().last_end, Some(EndReason::Paused), "it was announced already");
-    within(5_000, elector.wait_for_leadership()).await.unwrap();
-    assert_eq!(elector.status().latest().fencing_token(), Some(2));
+
+    wait_at_most(4_000, "`pause` to return", pause).await.unwrap();
+    assert_eq!(elector.status().latest().last_end, Some(EndReason::Paused), "an announced end can't be withdrawn");
+    wait_at_most(5_000, "the resumed candidate to lead again", elector.wait_for_leadership()).await.unwrap();
+    assert_eq!(elector.status().latest().fencing_token(), Some(2), "the election must start a new term");
 }
 
-/// After a loss a candidate claims at once, unless it was paused while its work was stopping.
+/// After a forced end, a candidate normally claims again immediately. A pause during the drain prevents that claim.
 #[tokio::test(start_paused = true)]
 async fn pause_after_lost_term_prevents_next_claim() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").on_demoted(|_| sleep(500)).start().unwrap().into_elector();
     elector.wait_for_leadership().await.unwrap();
-    let lost = elector.leadership().unwrap().cancelled();
+    let cancelled = elector.leadership().unwrap().cancelled();
     locks.force_release("e").await.unwrap();
-    lost.await;
-    within(1_000, elector.pause()).await;
+    wait_for("the forced release to fire the cancellation token", cancelled).await;
+
+    wait_at_most(1_000, "`pause` to return", elector.pause()).await;
     sleep(60_000).await;
+
     let status = elector.status().latest();
-    assert_eq!((status.role, status.last_end), (Role::Follower, Some(EndReason::ReleasedByAnother)));
-    assert!(locks.get("e").await.unwrap().unwrap().is_released());
+    assert_eq!(status.role, Role::Follower, "a paused candidate must not lead");
+    assert_eq!(status.last_end, Some(EndReason::ReleasedByAnother), "no further term must have begun");
+    assert_released(locks.get("e").await.unwrap());
+
     elector.resume();
-    within(100, elector.wait_for_leadership()).await.unwrap();
+    wait_at_most(100, "the resumed candidate to lead", elector.wait_for_leadership()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn clock_set_back_between_terms_delays_no_campaign() {
+async fn clock_set_back_between_terms_does_not_delay_campaign() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
     sleep(600_000).await;
     leadership.resign().await;
-    locks.set_clock_back(Duration::from_secs(300));
+
+    locks.set_clock_back(seconds(300));
     sleep(1_000).await;
     let began = Instant::now();
-    let again = within(700_000, elector.campaign()).await.unwrap();
-    assert!(began.elapsed() <= Duration::from_secs(15), "{:?}", began.elapsed());
-    drop(again);
+    let _leadership = wait_at_most(700_000, "the next election", elector.campaign()).await.unwrap();
+
+    assert_in(began.elapsed(), ..=seconds(15), "the length of a campaign after the clock went back by 300 s");
 }
 
 #[tokio::test(start_paused = true)]
@@ -367,7 +453,9 @@ async fn suspend_does_not_fail_liveness_probe() {
     let elector = Elector::builder(&locks, "e").build().unwrap();
     drop(elector.start(Idle).unwrap());
     elector.wait_for_leadership().await.unwrap();
-    locks.suspend(Duration::from_secs(10));
+
+    locks.suspend(seconds(10));
     sleep(100).await;
-    assert!(elector.health().is_live, "{:?}", elector.health());
+
+    assert!(elector.health().is_live, "the elector is not live after a suspend: {:?}", elector.health());
 }

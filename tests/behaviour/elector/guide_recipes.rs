@@ -1,10 +1,12 @@
-//! Uses of the guide's recipes that their doctests don't cover. A test that copies from the guide checks its copy.
+//! Behaviour of the recipes in `docs/guide.md` that their doctests don't cover. Where this file copies code from the
+//! guide, a test checks that the copy is up to date.
 
 use dynamo_elector::testing::ScriptedElection;
 use dynamo_elector::{Elector, EndReason, Error, ErrorKind, WorkResult};
 
+use super::checks::wait_at_most;
 use crate::fixture::candidate;
-use crate::support::{kind, sleep, within};
+use crate::support::{kind, sleep};
 
 const GUIDE: &str = include_str!("../../../docs/guide.md");
 
@@ -29,17 +31,20 @@ async fn work_with_its_own_state_can_be_spawned() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
 
-    // It only has to compile. A poll would install signal handlers for the whole test suite.
+    // The test is that this line compiles. The task is aborted before its first poll, which would install signal
+    // handlers for the whole test process.
     tokio::spawn(async move { poll_while_leading(&elector, 0).await }).abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_the_work_fails_a_scripted_test() {
-    assert!(GUIDE.contains("election.elector().stop_after_failure(true).build()"));
+    let recipe = "election.elector().stop_after_failure(true).build()";
+    assert!(GUIDE.contains(recipe), "docs/guide.md no longer has the recipe `{recipe}`");
     let election = ScriptedElection::new("e").await.unwrap();
     let elector = election.elector().stop_after_failure(true).build().unwrap();
 
-    let result = elector.run_until(election.elect(), async |_| panic!("injected")).await;
+    let result = elector.run_until(election.elect(), async |_| panic!("injected panic")).await;
+
     assert_eq!(kind(result), ErrorKind::WorkFailed);
 }
 
@@ -64,13 +69,15 @@ async fn lead_until_lost(elector: &Elector) -> WorkResult {
 #[test]
 fn campaign_loop_is_that_of_the_guide() {
     let function = |text: &'static str| {
-        let (_, rest) = text.split_once("async fn lead_until_lost").unwrap();
+        let (_, rest) = text.split_once("async fn lead_until_lost").expect("the function is missing");
         rest.split_once("\n}\n").unwrap().0
     };
-    assert_eq!(function(include_str!("guide_recipes.rs")), function(GUIDE));
+
+    let copy = function(include_str!("guide_recipes.rs"));
+    assert_eq!(copy, function(GUIDE), "the copy of `lead_until_lost` in this file differs from docs/guide.md");
 }
 
-/// Starts the guide's loop of campaigns, and returns when it leads.
+/// Spawns the guide's campaign loop, and waits until its elector leads.
 async fn leading_loop(election: &ScriptedElection) -> (Elector, tokio::task::JoinHandle<WorkResult>) {
     let elector = election.elector().build().unwrap();
     let candidate = elector.clone();
@@ -85,7 +92,8 @@ async fn campaign_loop_fails_after_a_takeover() {
     let (_elector, task) = leading_loop(&election).await;
 
     election.depose().await.unwrap();
-    let error = within(1_000, task).await.unwrap().unwrap_err();
+
+    let error = wait_at_most(1_000, "the campaign loop to return", task).await.unwrap().unwrap_err();
     assert_eq!(error.to_string(), "leadership was lost");
 }
 
@@ -95,9 +103,10 @@ async fn campaign_loop_fails_during_an_outage() {
     let (elector, task) = leading_loop(&election).await;
 
     election.hang();
-    let error = within(9_000, task).await.unwrap().unwrap_err();
+
+    let error = wait_at_most(9_000, "the campaign loop to return", task).await.unwrap().unwrap_err();
     assert_eq!(error.to_string(), "leadership was lost");
-    within(15_000, elector.shutdown()).await;
+    wait_at_most(15_000, "the shutdown", elector.shutdown()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,8 +116,9 @@ async fn campaign_loop_continues_after_a_handoff_and_succeeds_at_a_shutdown() {
 
     elector.hand_off().await.unwrap();
     election.elect().await.unwrap();
-    assert!(!task.is_finished());
+    assert!(!task.is_finished(), "the campaign loop returned {:?} after a handoff", task.await);
 
     elector.shutdown().await;
-    within(1_000, task).await.unwrap().unwrap();
+    let result = wait_at_most(1_000, "the campaign loop to return", task).await.unwrap();
+    result.expect("the campaign loop must succeed after a shutdown");
 }

@@ -3,6 +3,7 @@
 mod axum_routes;
 mod background_services;
 mod candidacy;
+mod checks;
 mod demotions;
 mod draining;
 mod dropped_leadership;

@@ -1,4 +1,5 @@
-//! Work that keeps only a part of its handle, such as the cancellation token, runs like work that keeps all of it.
+//! Work may keep only a part of its handle, such as the cancellation token of its `Leadership`. Such work must run and
+//! stop like work that keeps the whole handle.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -10,17 +11,18 @@ use dynamo_elector::{Elector, EndReason, Leadership, WorkResult};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::checks::{assert_released, start_case, wait_at_most};
 use crate::fixture::{candidate, lock_user, scheduler};
-use crate::support::{drop_after, seconds, sleep, within};
+use crate::support::{drop_after, seconds, sleep};
 
-/// Longer than two leases, in milliseconds.
+/// How long the tests let work run, in milliseconds. It is longer than two leases.
 const WATCHED_FOR: u64 = 25_000;
 
-/// Counts how often its work has started and stopped.
+/// Creates work, and counts how often that work has started and returned.
 #[derive(Clone, Default)]
 struct Worker {
     starts: Arc<AtomicU32>,
-    stops: Arc<AtomicU32>,
+    returns: Arc<AtomicU32>,
 }
 
 impl Worker {
@@ -29,16 +31,26 @@ impl Worker {
         Box::pin(async move {
             worker.starts.fetch_add(1, Relaxed);
             stop.await;
-            worker.stops.fetch_add(1, Relaxed);
+            worker.returns.fetch_add(1, Relaxed);
             Ok(())
         })
     }
 
-    fn starts_and_stops(&self) -> (u32, u32) {
-        (self.starts.load(Relaxed), self.stops.load(Relaxed))
+    fn counts(&self) -> Counts {
+        Counts { starts: self.starts.load(Relaxed), returns: self.returns.load(Relaxed) }
     }
 }
 
+#[derive(Debug, PartialEq)]
+struct Counts {
+    starts: u32,
+    returns: u32,
+}
+
+const RUNNING: Counts = Counts { starts: 1, returns: 0 };
+const RETURNED: Counts = Counts { starts: 1, returns: 1 };
+
+/// The part of its leadership that the work keeps.
 #[derive(Debug, Clone, Copy)]
 enum Part {
     Token,
@@ -60,8 +72,10 @@ impl Part {
     }
 }
 
+/// A way to give work to an elector. `run_until_signal` is left out, because it would disable Ctrl-C for the whole test
+/// process. It only adds signal handlers to `run_until`.
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Api {
     Run,
     RunWithAsyncClosure,
     RunUntil,
@@ -69,40 +83,44 @@ enum Way {
     OnElected,
 }
 
-/// `run_until_signal` is `run_until` with signal handlers, which would disable Ctrl-C for the whole test suite.
-async fn lead(election: &ScriptedElection, way: Way, part: Part, worker: Worker) {
-    let borrowing = move |leadership: &Leadership| worker.work_until(part.end_of(leadership));
-    let cloned = borrowing.clone();
-    let work = move |leadership: Leadership| cloned(&leadership);
+async fn lead(election: &ScriptedElection, api: Api, part: Part, worker: Worker) {
+    let start_work = move |leadership: &Leadership| worker.work_until(part.end_of(leadership));
+    // This closure drops the leadership as soon as it has created the future of the work.
+    let work = {
+        let start_work = start_work.clone();
+        move |leadership: Leadership| start_work(&leadership)
+    };
     let elector = || election.elector().build().unwrap();
 
-    let result = match way {
-        Way::Run => elector().run(work).await,
-        Way::RunWithAsyncClosure => elector().run(async |leadership| borrowing(&leadership).await).await,
-        Way::RunUntil => elector().run_until(pending::<()>(), work).await.map(drop),
-        Way::RunInBackground => elector().run_in_background(work).unwrap().join().await,
-        Way::OnElected => election.elector().on_elected(work).start().unwrap().join().await,
+    let result = match api {
+        Api::Run => elector().run(work).await,
+        Api::RunWithAsyncClosure => elector().run(async |leadership| start_work(&leadership).await).await,
+        Api::RunUntil => elector().run_until(pending::<()>(), work).await.map(drop),
+        Api::RunInBackground => elector().run_in_background(work).unwrap().join().await,
+        Api::OnElected => election.elector().on_elected(work).start().unwrap().join().await,
     };
     result.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_works_in_one_term_and_stops_when_deposed() {
-    for way in [Way::Run, Way::RunWithAsyncClosure, Way::RunUntil, Way::RunInBackground, Way::OnElected] {
+    for api in [Api::Run, Api::RunWithAsyncClosure, Api::RunUntil, Api::RunInBackground, Api::OnElected] {
         for part in [Part::Token, Part::Cancelled, Part::View] {
+            start_case((api, part));
             let election = ScriptedElection::new("e").await.unwrap();
             let worker = Worker::default();
+
             let script = async {
-                within(WATCHED_FOR, election.elect()).await.unwrap();
+                wait_at_most(WATCHED_FOR, "the election", election.elect()).await.unwrap();
                 sleep(WATCHED_FOR).await;
-                assert_eq!(worker.starts_and_stops(), (1, 0), "{way:?}, {part:?}");
+                assert_eq!(worker.counts(), RUNNING, "the work must still run in its first term");
 
                 election.depose().await.unwrap();
                 sleep(1).await;
-                assert_eq!(worker.starts_and_stops(), (1, 1), "{way:?}, {part:?}");
+                assert_eq!(worker.counts(), RETURNED, "the work must return when the leader is deposed");
             };
             tokio::select! { biased;
-                () = Box::pin(lead(&election, way, part, worker.clone())) => panic!("{way:?} has returned"),
+                () = Box::pin(lead(&election, api, part, worker.clone())) => panic!("the elector stopped too early"),
                 () = script => {}
             }
             election.locks().shutdown().await;
@@ -113,17 +131,19 @@ async fn leader_works_in_one_term_and_stops_when_deposed() {
 #[tokio::test(start_paused = true)]
 async fn work_that_keeps_nothing_decides_how_its_term_ends() {
     for reason in [EndReason::WorkEnded, EndReason::WorkFailed] {
+        start_case(reason);
         let locks = candidate().await;
         let elector = Elector::builder(&locks, "e").stop_after_success(true).stop_after_failure(true).build().unwrap();
         let work = |_: Leadership| async move {
             sleep(WATCHED_FOR).await;
-            if reason == EndReason::WorkFailed { Err("injected".into()) } else { Ok(()) }
+            if reason == EndReason::WorkFailed { Err("injected failure".into()) } else { Ok(()) }
         };
 
-        let result = within(2 * WATCHED_FOR, elector.run(work)).await;
-        assert_eq!(result.is_err(), reason == EndReason::WorkFailed);
+        let result = wait_at_most(2 * WATCHED_FOR, "`run` to return", elector.run(work)).await;
+
+        assert_eq!(result.is_err(), reason == EndReason::WorkFailed, "`run` returned {result:?}");
         assert_eq!(elector.status().latest().last_end, Some(reason));
-        assert!(locks.get("e").await.unwrap().unwrap().is_released());
+        assert_released(locks.get("e").await.unwrap());
     }
 }
 
@@ -134,7 +154,8 @@ async fn async_closure_that_ignores_its_leadership_runs_in_one_term() {
     let worker = Worker::default();
 
     elector.run_until(sleep(WATCHED_FOR), async |_| worker.work_until(pending()).await).await.unwrap();
-    assert_eq!(worker.starts_and_stops(), (1, 0));
+
+    assert_eq!(worker.counts(), RUNNING, "the work must start only once");
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,9 +170,10 @@ async fn dropped_run_cancels_the_token_and_releases() {
 
     drop_after(WATCHED_FOR, elector.run(work)).await;
     sleep(1).await;
-    assert_eq!(tokens.len(), 1);
-    assert!(tokens[0].is_cancelled());
-    assert!(locks.get("e").await.unwrap().unwrap().is_released());
+
+    assert_eq!(tokens.len(), 1, "the work must start only once");
+    assert!(tokens[0].is_cancelled(), "dropping `run` must fire the cancellation token");
+    assert_released(locks.get("e").await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,12 +183,13 @@ async fn drop_in_running_work_resigns_even_in_its_first_poll() {
     let work = async |leadership: Leadership| {
         let token = leadership.token();
         drop(leadership);
-        assert!(token.is_cancelled());
+        assert!(token.is_cancelled(), "dropping the leadership must fire the cancellation token");
         sleep(1_000).await;
         Ok(())
     };
 
     elector.run(work).await.unwrap();
+
     assert_eq!(elector.status().latest().last_end, Some(EndReason::Resigned));
 }
 
@@ -179,7 +202,8 @@ async fn work_under_a_lock_runs_with_only_the_token() {
     drop_after(WATCHED_FOR, locks.acquire("run").run(work)).await;
     drop_after(WATCHED_FOR, locks.acquire("try").try_run(work)).await;
     drop_after(WATCHED_FOR, locks.acquire_any(["one", "two"]).run(work)).await;
-    assert_eq!(worker.starts_and_stops(), (3, 0));
+
+    assert_eq!(worker.counts(), Counts { starts: 3, returns: 0 }, "each work must run until its call is dropped");
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,28 +211,30 @@ async fn job_runs_with_only_the_token() {
     let locks = scheduler().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let worker = Worker::default();
-    let of_job = worker.clone();
+    let job_worker = worker.clone();
     let schedule = Schedule::builder(&elector).job(Job::every("j", seconds(10)).at_least_once(), move |run| {
-        of_job.work_until(run.leadership().token().cancelled_owned())
+        job_worker.work_until(run.leadership().token().cancelled_owned())
     });
     let service = schedule.build().unwrap().start().unwrap();
 
     sleep(2 * WATCHED_FOR).await;
-    assert_eq!(worker.starts_and_stops(), (1, 0));
+    assert_eq!(worker.counts(), RUNNING, "the first run of the job must continue");
+
     service.shutdown().await.unwrap();
-    assert_eq!(worker.starts_and_stops(), (1, 1));
+    assert_eq!(worker.counts(), RETURNED, "the job must return at the shutdown");
 }
 
 #[tokio::test(start_paused = true)]
 async fn shard_runs_with_only_the_token() {
     let worker = Worker::default();
-    let of_shard = worker.clone();
-    let group = ScriptedGroup::new("g", move |shard| of_shard.work_until(shard.token().cancelled_owned()));
+    let shard_worker = worker.clone();
+    let group = ScriptedGroup::new("g", move |shard| shard_worker.work_until(shard.token().cancelled_owned()));
     let group = group.await.unwrap();
     let member = group.join(|member| member.count(1)).await.unwrap();
 
     sleep(WATCHED_FOR).await;
-    assert_eq!(worker.starts_and_stops(), (1, 0));
+    assert_eq!(worker.counts(), RUNNING, "the first work of the shard must continue");
+
     member.leave().await.unwrap();
-    assert_eq!(worker.starts_and_stops(), (1, 1));
+    assert_eq!(worker.counts(), RETURNED, "the work must return when the member leaves");
 }

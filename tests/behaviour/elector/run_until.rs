@@ -1,4 +1,4 @@
-//! `run_until` has released the lease whenever it returns.
+//! `run_until` releases the lease before it returns, whatever ends the call.
 
 use std::future::pending;
 use std::panic::AssertUnwindSafe;
@@ -6,79 +6,117 @@ use std::panic::AssertUnwindSafe;
 use dynamo_elector::{Elector, ErrorKind, Leadership, LockClient, Role, StopReason, WorkResult};
 use futures::FutureExt;
 
+use super::checks::{start_case, wait_at_most};
 use crate::fixture::candidate;
-use crate::support::{kind, sleep, slow, within};
+use crate::support::{kind, sleep, slow};
 
 async fn work_until_cancelled(leadership: Leadership) -> WorkResult {
     leadership.cancelled().await;
     Ok(())
 }
 
-async fn is_free(locks: &LockClient) -> bool {
+async fn lease_is_free(locks: &LockClient) -> bool {
     locks.get("e").await.unwrap().is_none_or(|record| record.is_released())
 }
 
-/// The caller's future ends before the first read, during the claim, and in the term.
+/// The caller's future ends at various moments: before the first read, during the claim, and during the term.
 #[tokio::test(start_paused = true)]
 async fn end_of_the_callers_future_drains_and_releases() {
     for stop_after in (0..100).step_by(7).chain([60_000]) {
+        start_case(stop_after);
         let [locks, other] = candidate().pair().await;
         locks.faults.set(|_| slow(10, 10));
-        let (elector, mut began, mut drained) = (Elector::builder(&locks, "e").build().unwrap(), 0, 0);
+        let elector = Elector::builder(&locks, "e").build().unwrap();
+        let mut starts = 0;
+        let mut valid_drains = 0;
         let work = async |leadership: Leadership| {
-            began += 1;
+            starts += 1;
             leadership.cancelled().await;
             sleep(500).await;
-            drained += u32::from(leadership.is_valid());
+            if leadership.is_valid() {
+                valid_drains += 1;
+            }
             Ok(())
         };
+
         let stop = sleep(stop_after).map(|()| "output");
-        assert_eq!(within(stop_after + 4_000, elector.run_until(stop, work)).await.unwrap(), Some("output"));
-        assert!(is_free(&other).await, "after {stop_after} ms");
-        assert_eq!(began, drained, "after {stop_after} ms");
-        assert!(stop_after < 60 || drained == 1, "after {stop_after} ms");
+        let result = wait_at_most(stop_after + 4_000, "`run_until` to return", elector.run_until(stop, work)).await;
+
+        assert_eq!(result.unwrap(), Some("output"), "`run_until` must return the output of the caller's future");
+        assert!(lease_is_free(&other).await, "`run_until` returned without releasing the lease");
+        assert_eq!(valid_drains, starts, "work that has started must drain with a valid leadership");
+        // The first read and the claim are over within 60 ms.
+        if stop_after >= 60 {
+            assert_eq!(valid_drains, 1, "the work must have started and drained once");
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn panic_of_the_callers_future_goes_on_after_the_release() {
+async fn panic_of_the_callers_future_resumes_after_the_release() {
     let [locks, other] = candidate().pair().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let stop = async {
         sleep(10_000).await;
-        assert!(!is_free(&other).await);
+        assert!(!lease_is_free(&other).await, "the elector does not hold the lease before the panic");
         std::panic::panic_any(7_u8)
     };
-    let ended: Result<Result<Option<()>, _>, _> =
+
+    let result: Result<Result<Option<()>, _>, _> =
         AssertUnwindSafe(elector.run_until(stop, work_until_cancelled)).catch_unwind().await;
-    assert_eq!(ended.unwrap_err().downcast_ref(), Some(&7_u8));
-    assert!(is_free(&other).await);
+
+    let panic = result.expect_err("`run_until` must pass the panic on, but returned");
+    assert_eq!(panic.downcast_ref(), Some(&7_u8), "the payload of the panic");
+    assert!(lease_is_free(&other).await, "`run_until` passed the panic on without releasing the lease");
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Failure {
+    Error,
+    Panic,
+}
+
+async fn fail_after_one_second(_leadership: Leadership, failure: Failure) -> WorkResult {
+    sleep(1_000).await;
+    match failure {
+        Failure::Error => Err("injected failure".into()),
+        Failure::Panic => panic!("injected panic"),
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_fails_or_panics_releases() {
-    for (panics, stops) in [(false, false), (false, true), (true, false), (true, true)] {
+async fn failed_work_releases_while_the_call_continues() {
+    for failure in [Failure::Error, Failure::Panic] {
+        start_case(failure);
         let [locks, other] = candidate().pair().await;
-        let elector = Elector::builder(&locks, "e").stop_after_failure(stops).build().unwrap();
-        let fail = async |_: Leadership| {
-            sleep(1_000).await;
-            assert!(!panics, "injected");
-            Err("injected".into())
-        };
-        let look_after_the_failure = async {
+        let elector = Elector::builder(&locks, "e").stop_after_failure(false).build().unwrap();
+        let is_free_after_failure = async {
             sleep(1_100).await;
-            is_free(&other).await
+            lease_is_free(&other).await
         };
-        let result = elector.run_until(look_after_the_failure, fail).await;
-        let reason = if stops {
-            assert_eq!(kind(result), ErrorKind::WorkFailed);
-            StopReason::WorkFailed
-        } else {
-            assert_eq!(result.unwrap(), Some(true), "the lease is released while the elector goes on");
-            StopReason::ShutDown
-        };
-        assert!(is_free(&other).await);
-        assert_eq!(elector.status().latest().role, Role::Stopped(reason));
+
+        let work = |leadership| fail_after_one_second(leadership, failure);
+        let result = elector.run_until(is_free_after_failure, work).await;
+
+        assert_eq!(result.unwrap(), Some(true), "the lease must be free 100 ms after the failure");
+        assert!(lease_is_free(&other).await, "`run_until` returned without releasing the lease");
+        assert_eq!(elector.status().latest().role, Role::Stopped(StopReason::ShutDown));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_work_releases_and_ends_the_call_with_stop_after_failure() {
+    for failure in [Failure::Error, Failure::Panic] {
+        start_case(failure);
+        let [locks, other] = candidate().pair().await;
+        let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
+        let work = |leadership| fail_after_one_second(leadership, failure);
+        let result = elector.run_until(sleep(1_100), work).await;
+
+        assert_eq!(kind(result), ErrorKind::WorkFailed);
+        assert!(lease_is_free(&other).await, "`run_until` returned without releasing the lease");
+        assert_eq!(elector.status().latest().role, Role::Stopped(StopReason::WorkFailed));
     }
 }
 
@@ -90,18 +128,24 @@ async fn shutdown_by_another_task_ends_the_call() {
         sleep(10_000).await;
         elector.shutdown().await;
     };
-    let (result, ()) = tokio::join!(elector.run_until(pending::<()>(), work_until_cancelled), shut_down);
-    assert_eq!(result.unwrap(), None);
-    assert!(is_free(&other).await);
+
+    let run = wait_at_most(60_000, "`run_until` to return", elector.run_until(pending::<()>(), work_until_cancelled));
+    let (result, ()) = tokio::join!(run, shut_down);
+
+    assert_eq!(result.unwrap(), None, "the caller's future has no output");
+    assert!(lease_is_free(&other).await, "`run_until` returned without releasing the lease");
 }
 
 #[tokio::test(start_paused = true)]
-async fn elector_that_is_in_use_keeps_its_term() {
+async fn call_on_a_busy_elector_is_rejected_and_ends_no_term() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").start().unwrap().into_elector();
     elector.wait_for_leadership().await.unwrap();
     let view = elector.leadership().unwrap();
-    assert_eq!(kind(elector.run_until(async {}, work_until_cancelled).await), ErrorKind::Busy);
+
+    let result = elector.run_until(async {}, work_until_cancelled).await;
+
+    assert_eq!(kind(result), ErrorKind::Busy);
     sleep(30_000).await;
-    assert!(view.is_valid());
+    assert!(view.is_valid(), "the rejected call ended the running term: {:?}", view.end_reason());
 }

@@ -1,22 +1,47 @@
-//! Which work has failed, how long the next term waits, and errors of the work that misbehave.
+//! Work that fails: what counts as a failure, and the backoff before the next term.
 
-use std::sync::{Arc, Mutex};
+use std::cell::Cell;
+use std::fmt;
+use std::future::pending;
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, EndReason, WorkResult};
 use futures::FutureExt;
+use futures::future::join_all;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::checks::{assert_in, assert_pending_for, start_case, wait_at_most, wait_for};
 use crate::fixture::candidate;
-use crate::support::{Idle, drop_after, hand_off, millis, simulated, sleep, within};
+use crate::support::{Idle, cut, hand_off, millis, seconds, simulated, sleep};
 
-/// When each term began.
-type Starts = Arc<Mutex<Vec<Instant>>>;
+/// When the work of each term started. Clones share the list.
+#[derive(Clone, Default)]
+struct Starts(Arc<Mutex<Vec<Instant>>>);
 
-/// The times from one term to the next.
-fn gaps(starts: &Starts) -> Vec<Duration> {
-    starts.lock().unwrap().windows(2).map(|pair| pair[1] - pair[0]).collect()
+impl Starts {
+    fn record(&self) {
+        self.0.lock().unwrap().push(Instant::now());
+    }
+
+    fn count(&self) -> usize {
+        self.0.lock().unwrap().len()
+    }
+
+    /// The times from the start of one term to the start of the next.
+    fn gaps(&self) -> Vec<Duration> {
+        self.0.lock().unwrap().windows(2).map(|pair| pair[1] - pair[0]).collect()
+    }
+
+    #[track_caller]
+    fn longest_gap(&self) -> Duration {
+        self.gaps().into_iter().max().expect("the work has started fewer than two times")
+    }
+}
+
+fn failure() -> WorkResult {
+    Err("injected failure".into())
 }
 
 #[tokio::test(start_paused = true)]
@@ -26,280 +51,325 @@ async fn work_failed_during_notice_is_reported() {
     let running = elector.run_in_background(|leadership| async move {
         let _leadership = leadership;
         sleep(5_000).await;
-        Err("broken".into())
+        failure()
     });
     drop(running.unwrap());
     elector.wait_for_leadership().await.unwrap();
+
     sleep(4_500).await;
-    within(5_000, hand_off(&elector)).await.unwrap();
+    wait_at_most(5_000, "the handoff to return", hand_off(&elector)).await.unwrap();
+
     assert_eq!(elector.status().latest().last_end, Some(EndReason::WorkFailed));
 }
 
-/// A guard fails after the work has dropped its leadership. The work has ended its term itself.
+/// The work ends its own term by dropping the leadership, so the error of its `guard` is expected.
 #[tokio::test(start_paused = true)]
 async fn guard_error_after_dropped_leadership_is_no_failure() {
-    for yields in [true, false] {
+    for sleep_after_drop in [Some(10), None] {
+        start_case(sleep_after_drop);
         let locks = candidate().await;
         let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
         let run = elector.run(async |leadership| {
             let view = leadership.view();
             drop(leadership);
-            if yields {
-                sleep(10).await;
+            if let Some(length) = sleep_after_drop {
+                sleep(length).await;
             }
-            view.guard(std::future::pending::<()>()).await?;
+            view.guard(pending::<()>()).await?;
             Ok(())
         });
-        let ended = tokio::time::timeout(millis(20_000), run).await;
-        assert!(ended.is_err(), "yields: {yields}, {ended:?}");
+
+        assert_pending_for(20_000, "`run` with `stop_after_failure`", run).await;
     }
 }
 
+/// After a forced end, a candidate normally claims again immediately. Work that fails during that end causes a backoff.
 #[tokio::test(start_paused = true)]
 async fn failure_after_lost_lease_delays_next_term() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let starts = Starts::default();
-    let log = Arc::clone(&starts);
+    let work_starts = starts.clone();
     let running = elector.run_in_background(move |leadership| {
-        log.lock().unwrap().push(Instant::now());
+        work_starts.record();
         async move {
             leadership.cancelled().await;
-            Err("broken".into())
+            failure()
         }
     });
     drop(running.unwrap());
+
     for _ in 0..4 {
-        elector.wait_for_leadership().await.unwrap();
+        wait_for("the next term", elector.wait_for_leadership()).await.unwrap();
         sleep(10).await;
         locks.force_release("e").await.unwrap();
         sleep(2_600).await;
     }
-    let gaps = gaps(&starts);
-    assert!(gaps[2] >= millis(4_000), "at most 2.5 s until the loss, and a pause of 4 s at least: {gaps:?}");
+
+    // The leader notices the release within 2.5 s, so only the backoff after the third failure can make this gap 4 s.
+    assert_in(starts.gaps()[2], seconds(4).., "the time from the third term to the fourth");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
-async fn pause_after_failures_is_at_most_64_polls() {
+async fn backoff_after_failures_is_at_most_64_polls() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let starts = Starts::default();
-    let log = Arc::clone(&starts);
-    let run = elector.run(async move |_leadership| {
-        log.lock().unwrap().push(Instant::now());
-        Err("broken".into())
+
+    let run = elector.run(async |_leadership| {
+        starts.record();
+        failure()
     });
-    assert!(drop_after(1_000_000, run).await.is_none());
-    let gaps = gaps(&starts);
-    // And a poll or two for the campaign.
-    assert!(gaps.iter().all(|gap| *gap <= locks.timing().poll() * 66), "{gaps:?}");
-    assert!(gaps.iter().any(|gap| *gap >= locks.timing().poll() * 60), "{gaps:?}");
+    assert_pending_for(1_000_000, "`run`", run).await;
+
+    // The campaign after the backoff may take up to two more poll periods.
+    let poll = locks.timing().poll();
+    assert_in(starts.longest_gap(), poll * 60..=poll * 66, "the longest time between two terms");
 }
 
-/// Another candidate waits, and would lead next otherwise.
+/// Another candidate is waiting, and would take over after the first failure without `restart_in_place`.
 #[tokio::test(start_paused = true)]
 async fn restart_in_place_keeps_leadership_after_failures() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").restart_in_place(true).build().unwrap();
     let starts = Starts::default();
-    let log = Arc::clone(&starts);
-    let service = elector.run_in_background(move |leadership| {
-        let mut starts = log.lock().unwrap();
-        starts.push(Instant::now());
-        let term = starts.len();
+    let fencing_tokens = Arc::new(Mutex::new(Vec::new()));
+    let work_starts = starts.clone();
+    let work_tokens = Arc::clone(&fencing_tokens);
+    let running = elector.run_in_background(move |leadership| {
+        work_starts.record();
+        work_tokens.lock().unwrap().push(leadership.fencing_token());
+        let term = work_starts.count();
         async move {
-            assert_eq!(leadership.fencing_token(), term as u64);
+            let _leadership = leadership;
             sleep(10_000).await;
-            if term < 4 { Err("broken".into()) } else { Ok(()) }
+            if term < 4 { failure() } else { Ok(()) }
         }
     });
+    let running = running.unwrap();
     elector.wait_for_leadership().await.unwrap();
+
     let peer = locks.peer(2).await;
-    let other = Elector::builder(&peer, "e").build().unwrap();
-    let leadership = within(60_000, other.campaign()).await.unwrap();
-    assert_eq!(leadership.fencing_token(), 5, "after success, the other one leads");
-    let gaps = gaps(&starts);
-    assert!(gaps.len() == 3 && gaps.iter().all(|gap| *gap < millis(10_100)), "{gaps:?}");
-    within(5_000, service.unwrap().shutdown()).await.unwrap();
+    let rival = Elector::builder(&peer, "e").build().unwrap();
+    let leadership =
+        wait_at_most(60_000, "the rival to lead after the work succeeded", rival.campaign()).await.unwrap();
+
+    assert_eq!(leadership.fencing_token(), 5, "the rival must lead only after the successful fourth term");
+    assert_eq!(*fencing_tokens.lock().unwrap(), [1, 2, 3, 4], "each restart must have the next fencing token");
+    assert_in(starts.longest_gap(), ..millis(10_100), "the longest time between starts of work that fails after 10 s");
+    wait_at_most(5_000, "the shutdown", running.shutdown()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn failures_of_run_do_not_delay_later_campaigns() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    assert!(drop_after(400_000, elector.run(async |_leadership| Err("broken".into()))).await.is_none());
-    let leadership = within(10_000, elector.campaign()).await.unwrap();
+    assert_pending_for(400_000, "`run`", elector.run(async |_leadership| failure())).await;
+
+    let leadership = wait_at_most(10_000, "the first campaign after `run`", elector.campaign()).await.unwrap();
     sleep(60_000).await;
     leadership.resign().await;
-    within(6_000, elector.campaign()).await.unwrap().resign().await;
+
+    let leadership = wait_at_most(6_000, "the second campaign after `run`", elector.campaign()).await.unwrap();
+    leadership.resign().await;
 }
 
-/// The store fails, so the check fails shortly before the token fires.
+/// During an outage, `ensure` fails shortly before the cancellation token fires. Work that returns this error has
+/// stopped correctly.
 #[tokio::test(start_paused = true)]
 async fn failed_time_check_in_outage_is_no_failure() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
     let run = elector.run(async |leadership| {
-        locks.faults.set(|_| Fault::LoseRequest);
+        cut(&locks.faults);
         loop {
-            leadership.ensure(Duration::from_secs(1))?;
+            leadership.ensure(seconds(1))?;
             sleep(100).await;
         }
     });
-    let ended = tokio::time::timeout(millis(20_000), run).await;
-    assert!(ended.is_err(), "{ended:?}");
+
+    assert_pending_for(20_000, "`run` with `stop_after_failure`", run).await;
 }
 
-/// An error of the user that stops the elector when it is dropped.
-#[derive(Debug)]
-struct Fatal(Elector);
+/// A user's error that shuts the elector down when it is dropped.
+#[derive(Debug, thiserror::Error)]
+#[error("fatal")]
+struct ShutsDownWhenDropped(Elector);
 
-impl std::fmt::Display for Fatal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("fatal")
-    }
-}
-
-impl std::error::Error for Fatal {}
-
-impl Drop for Fatal {
+impl Drop for ShutsDownWhenDropped {
     fn drop(&mut self) {
+        // The first poll requests the shutdown.
         let _ = self.0.shutdown().now_or_never();
     }
 }
 
+/// The elector must hold no mutex while it drops an error of the work. A deadlock would block the runtime's thread, so
+/// the test waits on another thread, in real time.
 #[test]
-fn error_of_work_may_call_its_elector() {
-    let (ended, end) = std::sync::mpsc::channel();
+fn destructor_of_work_error_may_call_its_elector() {
+    let (finished, has_finished) = mpsc::channel();
+
     std::thread::spawn(move || {
         simulated(1, |_| async {
             let locks = candidate().await;
             let elector = Elector::builder(&locks, "e").build().unwrap();
-            within(60_000, elector.run(async |_| Err(Fatal(elector.clone()).into()))).await.unwrap();
+            let run = elector.run(async |_| Err(ShutsDownWhenDropped(elector.clone()).into()));
+            wait_at_most(60_000, "the error's destructor to stop the elector", run).await.unwrap();
         });
-        ended.send(()).unwrap();
+        finished.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(10)).expect("a deadlock");
+
+    has_finished.recv_timeout(seconds(10)).expect("the elector's thread has deadlocked or panicked");
 }
 
 #[tokio::test(start_paused = true)]
-async fn panicking_error_does_not_end_elector() {
+async fn panic_in_display_of_work_error_does_not_stop_elector() {
     #[derive(Debug)]
-    struct Broken;
-    impl std::fmt::Display for Broken {
-        fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            panic!("injected")
+    struct PanicsInDisplay;
+
+    impl fmt::Display for PanicsInDisplay {
+        fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+            panic!("injected panic")
         }
     }
-    impl std::error::Error for Broken {}
+
+    impl std::error::Error for PanicsInDisplay {}
+
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let running = elector.run_in_background(|_| async { WorkResult::Err(Broken.into()) }).unwrap();
-    let ended = tokio::time::timeout(millis(30_000), running.join()).await;
-    assert!(ended.is_err(), "{ended:?}");
+
+    let running = elector.run_in_background(|_| async { WorkResult::Err(PanicsInDisplay.into()) }).unwrap();
+
+    assert_pending_for(30_000, "the service", running.join()).await;
 }
 
-/// A release that was not announced is seen at the next read. The shortest period is 100 ms, and the longest means none.
+/// A follower sees an unannounced release at its next read. `followers_poll_every` raises a period below 100 ms to
+/// 100 ms. With `Duration::MAX`, followers read once per heartbeat, as they do by default.
 #[tokio::test(start_paused = true)]
 async fn followers_read_as_often_as_leader_asks() {
-    for (period, most) in [(millis(0), 150), (millis(250), 300), (Duration::MAX, 2_600)] {
-        let first = candidate().await;
-        let second = first.peer(2).await;
-        let leader = Elector::builder(&first, "e").followers_poll_every(period).build().unwrap();
+    for (period, longest_takeover) in
+        [(millis(0), millis(150)), (millis(250), millis(300)), (Duration::MAX, millis(2_600))]
+    {
+        start_case(period);
+        let [one, two] = candidate().pair().await;
+        let leader = Elector::builder(&one, "e").followers_poll_every(period).build().unwrap();
         let leadership = leader.campaign().await.unwrap();
-        let follower = Elector::builder(&second, "e").build().unwrap();
+        let follower = Elector::builder(&two, "e").build().unwrap();
         drop(follower.start(Idle).unwrap());
         sleep(30_321).await;
+
         drop(leadership);
-        let released = Instant::now();
-        within(5_000, follower.wait_for_leadership()).await.unwrap();
-        assert!(released.elapsed() <= millis(most), "{period:?}: {:?}", released.elapsed());
+        let released_at = Instant::now();
+        wait_at_most(5_000, "the follower to take over", follower.wait_for_leadership()).await.unwrap();
+
+        assert_in(released_at.elapsed(), ..=longest_takeover, "the time from the release to the takeover");
     }
 }
 
-/// After a failure the leader asks for a shorter period than its user's, but only for two minutes.
+/// For two minutes after a failure, the leader asks its followers to read every 250 ms. After that, the configured
+/// period of 400 ms must apply again.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn followers_read_as_often_as_leader_asks_long_after_a_failure() {
     for offset in [0, 700, 1_400] {
-        let first = candidate().await;
-        let leader = Elector::builder(&first, "e").followers_poll_every(millis(400)).build().unwrap();
-        let second = first.peer(2).await;
-        let (follower, mut terms) = (Elector::builder(&second, "e").build().unwrap(), 0);
-        let (ended, has_ended) = tokio::sync::oneshot::channel();
-        let mut ended = Some(ended);
+        start_case(offset);
+        let [one, two] = candidate().pair().await;
+        let leader = Elector::builder(&one, "e").followers_poll_every(millis(400)).build().unwrap();
+        let follower = Elector::builder(&two, "e").build().unwrap();
+        let terms = Cell::new(0);
+        let long_term_ended = Notify::new();
+
+        // The first term fails immediately, and the second term fails after more than three minutes.
         let run = leader.run(async |_leadership| {
-            terms += 1;
-            if let Some(ended) = ended.take_if(|_| terms == 2) {
+            terms.set(terms.get() + 1);
+            if terms.get() == 2 {
                 drop(follower.start(Idle).unwrap());
                 sleep(200_000 + offset).await;
-                ended.send(()).unwrap();
+                long_term_ended.notify_one();
             }
-            Err("broken".into())
+            failure()
         });
-        let takes_over = async {
-            has_ended.await.unwrap();
-            within(450, follower.wait_for_leadership()).await.unwrap();
+        let takeover = async {
+            wait_for("the end of the second term", long_term_ended.notified()).await;
+            wait_at_most(450, "the follower to take over", follower.wait_for_leadership()).await.unwrap();
         };
-        tokio::select! { _ = run => unreachable!(), () = takes_over => {} }
+        tokio::select! {
+            result = run => panic!("`run` returned {result:?}"),
+            () = takeover => {}
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn pause_does_not_grow_if_work_fails_after_a_long_term() {
+async fn backoff_does_not_grow_if_work_fails_after_a_long_term() {
     let locks = candidate().await;
-    let (elector, starts) = (Elector::builder(&locks, "e").build().unwrap(), Starts::default());
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let starts = Starts::default();
+
     let run = elector.run(async |_leadership| {
-        starts.lock().unwrap().push(Instant::now());
+        starts.record();
         sleep(20_000).await;
-        Err("broken".into())
+        failure()
     });
-    drop_after(250_000, run).await;
-    let gaps = gaps(&starts);
-    assert!(gaps.len() >= 9 && gaps.iter().all(|gap| *gap < millis(25_100)), "{gaps:?}");
+    assert_pending_for(250_000, "`run`", run).await;
+
+    assert_in(starts.count(), 10.., "the number of terms in 250 s");
+    assert_in(starts.longest_gap(), ..millis(25_100), "the longest time between starts of work that fails after 20 s");
 }
 
-/// The share of the time in which work runs, if it fails after `runs_for` on each of so many replicas.
+/// Runs `replicas` candidates whose work always fails after `runs_for` milliseconds. Returns the share of the time
+/// during which the work runs on one of them.
 async fn share_of_failing_work(replicas: u64, runs_for: u64) -> f64 {
-    let (first, starts) = (candidate().await, Starts::default());
+    let first = candidate().await;
     let mut clients = Vec::new();
-    for seed in 1..replicas {
-        clients.push(first.peer(seed + 1).await);
+    for seed in 2..=replicas {
+        clients.push(first.peer(seed).await);
     }
     clients.push(first);
     let electors: Vec<_> = clients.iter().map(|locks| Elector::builder(locks, "e").build().unwrap()).collect();
+    let starts = Starts::default();
+
     let runs = electors.iter().map(|elector| {
         elector.run(async |_leadership| {
-            starts.lock().unwrap().push(Instant::now());
+            starts.record();
             sleep(runs_for).await;
-            Err("broken".into())
+            failure()
         })
     });
-    let enough = async {
-        while starts.lock().unwrap().len() < 25 {
+    let enough_terms = async {
+        while starts.count() < 25 {
             sleep(1_000).await;
         }
     };
-    tokio::select! { _ = futures::future::join_all(runs) => unreachable!(), () = enough => {} }
-    // Pauses have reached their length after the first ten terms.
-    let gaps = &gaps(&starts)[10..];
+    tokio::select! {
+        results = join_all(runs) => panic!("`run` returned {results:?}"),
+        () = wait_at_most(3_600_000, "25 terms", enough_terms) => {}
+    }
+
+    // The first ten terms are left out, because the backoff is still growing during them.
+    let gaps = &starts.gaps()[10..];
     millis(runs_for * gaps.len() as u64).div_duration_f64(gaps.iter().sum())
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn share_of_work_grows_with_the_time_between_its_failures() {
+    let run_times = [1_000, 2_000, 3_000, 4_000, 5_000, 5_200, 6_300, 8_000, 9_900, 10_100, 14_000, 30_000, 60_000];
     for replicas in [1, 2] {
-        let mut best: f64 = 0.0;
-        for runs_for in [1_000, 2_000, 3_000, 4_000, 5_000, 5_200, 6_300, 8_000, 9_900, 10_100, 14_000, 30_000, 60_000]
-        {
+        let mut best_so_far: f64 = 0.0;
+        for runs_for in run_times {
             let share = share_of_failing_work(replicas, runs_for).await;
             println!("{replicas} replicas, a failure after {runs_for} ms: {:.1} %", 100.0 * share);
-            assert!(runs_for < 5_000 || share >= 0.75, "{replicas} replicas, {runs_for} ms: {share}");
-            // The pauses are random, which moves each figure by a point or two.
-            assert!(share >= best - 0.025, "{replicas} replicas, {runs_for} ms: {share} after {best}");
-            best = best.max(share);
+
+            if runs_for >= 5_000 {
+                assert_in(share, 0.75.., "the share of the time in which the work runs");
+            }
+            // The backoff is random, which moves each share by one or two percentage points.
+            assert!(share >= best_so_far - 0.025, "the share fell from {best_so_far} to {share} with rarer failures");
+            best_so_far = best_so_far.max(share);
         }
     }
 }
@@ -308,17 +378,22 @@ async fn share_of_work_grows_with_the_time_between_its_failures() {
 #[ignore = "a sweep: `just deep` runs it"]
 async fn healthy_replica_takes_over_from_one_that_keeps_failing() {
     for runs_for in [0, 1_000, 5_000, 8_000, 30_000] {
-        let first = candidate().await;
-        let failing = Elector::builder(&first, "e").build().unwrap();
-        let service = failing.run_in_background(move |leadership| async move {
+        start_case(runs_for);
+        let one = candidate().await;
+        let failing = Elector::builder(&one, "e").build().unwrap();
+        let running = failing.run_in_background(move |leadership| async move {
             let _leadership = leadership;
             sleep(runs_for).await;
-            Err("broken".into())
+            failure()
         });
+        let running = running.unwrap();
         sleep(100_000).await;
-        let second = first.peer(2).await;
-        let healthy = Elector::builder(&second, "e").build().unwrap();
-        within(runs_for + 1_500, healthy.campaign()).await.unwrap().resign().await;
-        service.unwrap().shutdown().await.unwrap();
+
+        let two = one.peer(2).await;
+        let healthy = Elector::builder(&two, "e").build().unwrap();
+        let takeover = wait_at_most(runs_for + 1_500, "the healthy replica to take over", healthy.campaign());
+
+        takeover.await.unwrap().resign().await;
+        running.shutdown().await.unwrap();
     }
 }

@@ -1,6 +1,7 @@
-//! What counts as a failure of work, and how it is reported: the same in elections, scheduled jobs and shards.
+//! Which results of work are reported as failures. The rules are the same for elections, scheduled jobs and shards.
 
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,32 +10,34 @@ use dynamo_elector::shards::Shard;
 use dynamo_elector::testing::{Fault, Faults, ScriptedGroup};
 use dynamo_elector::{BoxError, Elector, Error, ReleaseOutcome, WorkResult};
 
+use super::checks::{assert_contains, start_case, wait_at_most};
 use crate::fixture::{candidate, scheduler};
 use crate::schedule::run_job;
-use crate::support::{cut, millis, sleep, within};
+use crate::support::{cut, millis, seconds, sleep};
 use crate::telemetry::documented::traced::Traced;
 
-#[derive(Debug, Clone, Copy)]
-enum Host {
+/// The feature that runs the work.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Runner {
     Election,
     Job,
     Shard,
 }
 
-const HOSTS: [Host; 3] = [Host::Election, Host::Job, Host::Shard];
+const RUNNERS: [Runner; 3] = [Runner::Election, Runner::Job, Runner::Shard];
 
-/// Where work gets a `NotHeld` from.
+/// Why the work gets a `NotHeld` error.
 #[derive(Clone, Copy)]
 enum Cause {
-    /// Its guard, when the shutdown tells it to stop.
+    /// The shutdown ends the work's `guard`.
     Shutdown,
-    /// A check for more time than any lease has, while the lease is held.
-    LongCheck,
-    /// A check for a short step, during an outage that lasts for this many milliseconds after the check has failed.
-    Outage(u64),
+    /// The work asks `ensure` for more time than any lease has.
+    EnsureBeyondLease,
+    /// The work asks `ensure` for 3 s during an outage, which ends `remaining` milliseconds after that call has failed.
+    Outage { remaining: u64 },
 }
 
-/// What work makes of that error.
+/// How the work turns the `NotHeld` error into the error that it returns.
 type Wrap = fn(Error) -> BoxError;
 
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +48,7 @@ enum OwnError {
     Transparent(Error),
 }
 
-/// The ways to pass an error up.
+/// The usual ways in which programs propagate an error, each with a label for the test's output.
 const WRAPS: [(&str, Wrap); 10] = [
     ("as it is", Into::into),
     ("anyhow", |error| anyhow::Error::from(error).into()),
@@ -59,148 +62,193 @@ const WRAPS: [(&str, Wrap); 10] = [
     ("text", |error| format!("indexing: {error}").into()),
 ];
 
-/// Runs work that returns an error, and shuts its host down. Returns the reasons of all failures that were traced.
-async fn failures(host: Host, cause: Cause, wrap: Wrap) -> Vec<String> {
-    const HOUR: Duration = Duration::from_secs(3_600);
-    let (traced, _tracing) = Traced::record();
-    let (returned, has_returned) = std::sync::mpsc::channel();
-    let finish = move |result: Result<(), Error>| -> WorkResult {
-        returned.send(()).unwrap();
-        Err(wrap(result.unwrap_err()))
-    };
-    let shared = Arc::new(Mutex::new(None::<Faults>));
-    let network = Arc::clone(&shared);
-    let connect = |faults: &Faults| *shared.lock().unwrap() = Some(faults.clone());
-    let runs_for = if matches!(cause, Cause::Outage(_)) { 60_000 } else { 15_000 };
-    // Leaderships, their views and shards have the same methods.
-    macro_rules! work {
-        ($right:expr) => {{
-            let (right, finish, network) = ($right, finish.clone(), Arc::clone(&network));
-            async move {
-                finish(match cause {
-                    Cause::Shutdown => right.guard(pending()).await,
-                    Cause::LongCheck => right.ensure(HOUR),
-                    Cause::Outage(length) => {
-                        sleep(1_000).await;
-                        let Some(faults) = network.lock().unwrap().take() else { return pending().await };
-                        cut(&faults);
-                        while right.ensure(millis(3_000)).is_ok() {
-                            sleep(100).await;
-                        }
-                        tokio::spawn(async move {
-                            sleep(length).await;
-                            faults.set(|_| Fault::Deliver);
-                        });
-                        right.ensure(millis(3_000))
-                    }
-                })
-            }
-        }};
+/// Work that provokes a `NotHeld` error and returns it. Clones share their state.
+#[derive(Clone)]
+struct Work {
+    cause: Cause,
+    wrap: Wrap,
+    /// The network of the work's client. The first outage takes it, so that there is only one outage.
+    network: Arc<Mutex<Option<Faults>>>,
+    has_returned: Arc<AtomicBool>,
+}
+
+/// The future of a [`Work`] under `$lease`. It is a macro because leaderships, views and shards have the methods
+/// `guard` and `ensure`, but no common trait.
+macro_rules! run_work {
+    ($work:expr, $lease:expr) => {{
+        let work: Work = $work.clone();
+        let lease = $lease;
+        async move {
+            let result = match work.cause {
+                Cause::Shutdown => lease.guard(pending()).await,
+                Cause::EnsureBeyondLease => lease.ensure(seconds(3_600)),
+                Cause::Outage { remaining } => work.fail_in_outage(remaining, || lease.ensure(seconds(3))).await,
+            };
+            work.finish(result)
+        }
+    }};
+}
+
+impl Work {
+    fn set_network(&self, network: &Faults) {
+        *self.network.lock().unwrap() = Some(network.clone());
     }
-    match host {
-        Host::Election => {
+
+    /// Starts an outage, and returns the error of `ensure` once it fails. In later terms this never returns.
+    async fn fail_in_outage(&self, remaining: u64, ensure: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+        sleep(1_000).await;
+        let Some(network) = self.network.lock().unwrap().take() else { return pending().await };
+
+        cut(&network);
+        while ensure().is_ok() {
+            sleep(100).await;
+        }
+
+        tokio::spawn(async move {
+            sleep(remaining).await;
+            network.set(|_| Fault::Deliver);
+        });
+        ensure()
+    }
+
+    fn finish(&self, result: Result<(), Error>) -> WorkResult {
+        self.has_returned.store(true, Ordering::SeqCst);
+        Err((self.wrap)(result.expect_err("the work must get a `NotHeld` error")))
+    }
+}
+
+/// Runs work that returns an error, and then shuts its runner down. Returns the reason of each failure that was logged.
+async fn logged_failures(runner: Runner, cause: Cause, wrap: Wrap) -> Vec<String> {
+    start_case(runner);
+    let (traced, _recording) = Traced::record();
+    let work = Work { cause, wrap, network: Arc::default(), has_returned: Arc::default() };
+    let template = work.clone();
+    let runs_for = if matches!(cause, Cause::Outage { .. }) { 60_000 } else { 15_000 };
+
+    match runner {
+        Runner::Election => {
             let locks = candidate().await;
             let elector = Elector::builder(&locks, "e").build().unwrap();
-            let service = elector.run_in_background(move |leadership| work!(leadership)).unwrap();
-            connect(&locks.faults);
+            let service = elector.run_in_background(move |leadership| run_work!(template, leadership)).unwrap();
+            work.set_network(&locks.faults);
             sleep(runs_for).await;
-            within(20_000, service.shutdown()).await.unwrap();
+            wait_at_most(20_000, "the elector's shutdown", service.shutdown()).await.unwrap();
         }
-        Host::Job => {
+        Runner::Job => {
             let locks = scheduler().await;
-            let job = Job::every("tick", millis(10_000)).at_most_once();
-            let (_, service) = run_job(&locks, job, move |run: Run| work!(run.leadership().clone()));
-            connect(&locks.faults);
+            let job = Job::every("tick", seconds(10)).at_most_once();
+            let (_, service) = run_job(&locks, job, move |run: Run| run_work!(template, run.leadership().clone()));
+            work.set_network(&locks.faults);
             sleep(runs_for).await;
-            within(20_000, service.shutdown()).await.unwrap();
+            wait_at_most(20_000, "the schedule's shutdown", service.shutdown()).await.unwrap();
         }
-        Host::Shard => {
-            let group = ScriptedGroup::new("g", move |shard: Shard| work!(shard)).await.unwrap();
+        Runner::Shard => {
+            let group = ScriptedGroup::new("g", move |shard: Shard| run_work!(template, shard)).await.unwrap();
             let member = group.join(|member| member.count(1)).await.unwrap();
-            connect(member.faults());
+            work.set_network(member.faults());
             sleep(runs_for).await;
-            within(20_000, member.leave()).await.unwrap();
+            wait_at_most(20_000, "the member to leave", member.leave()).await.unwrap();
         }
     }
-    assert!(has_returned.try_recv().is_ok(), "{host:?}: the work has not returned");
-    let mut whys: Vec<_> =
-        traced.values("why").iter().map(|why| why.trim_start_matches("shard 0: ").to_owned()).collect();
-    if matches!(host, Host::Job) {
-        // The end of a run repeats the reason of its last attempt. A run that only had to stop is interrupted.
-        whys.dedup();
-        whys.retain(|why| why != "its leader has not finished it");
+    assert!(work.has_returned.load(Ordering::SeqCst), "{runner:?}: the work never returned its error");
+
+    let reasons = traced.values("why");
+    let mut reasons: Vec<_> = reasons.iter().map(|why| why.trim_start_matches("shard 0: ").to_owned()).collect();
+    if runner == Runner::Job {
+        // A schedule logs the same reason for the failed attempt and for the end of the run.
+        reasons.dedup();
+        // A schedule logs this reason for an interrupted run, which is not a failure.
+        reasons.retain(|why| why != "its leader has not finished it");
     }
-    whys
+    reasons
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn clean_shutdown_reports_no_failure() {
-    let mut reported = Vec::new();
-    for host in HOSTS {
-        for (name, wrap) in WRAPS {
-            if !failures(host, Cause::Shutdown, wrap).await.is_empty() {
-                reported.push((host, name));
+    let mut wrongly_reported = Vec::new();
+
+    for runner in RUNNERS {
+        for (label, wrap) in WRAPS {
+            let failures = logged_failures(runner, Cause::Shutdown, wrap).await;
+            if !failures.is_empty() {
+                wrongly_reported.push((runner, label, failures));
             }
         }
     }
-    assert!(reported.is_empty(), "{reported:?}");
+
+    assert!(wrongly_reported.is_empty(), "a clean shutdown was logged as a failure: {wrongly_reported:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn not_held_is_a_failure_while_the_lease_is_held() {
-    for host in HOSTS {
-        let reported = failures(host, Cause::LongCheck, |error| anyhow::Error::from(error).into()).await;
-        assert!(reported.first().is_some_and(|why| why.contains("certain")), "{host:?}: {reported:?}");
+    for runner in RUNNERS {
+        let wrap: Wrap = |error| anyhow::Error::from(error).into();
+
+        let failures = logged_failures(runner, Cause::EnsureBeyondLease, wrap).await;
+
+        // The error of `ensure` says for how long the lease is certain.
+        assert_contains(failures.first().expect("the error of `ensure` was not logged as a failure"), "certain");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn check_that_fails_in_an_outage_is_no_failure() {
-    let mut reported = Vec::new();
-    for host in HOSTS {
-        let whys =
-            failures(host, Cause::Outage(10_000), |error| anyhow::Error::from(error).context("indexing").into()).await;
-        reported.extend(whys.into_iter().filter(|why| why.contains("indexing")).map(|why| (host, why)));
+async fn ensure_that_fails_in_an_outage_is_no_failure() {
+    for runner in RUNNERS {
+        let wrap: Wrap = |error| anyhow::Error::from(error).context("indexing").into();
+
+        let mut failures = logged_failures(runner, Cause::Outage { remaining: 10_000 }, wrap).await;
+
+        // The outage also causes failed requests, but only the error of the work has this context.
+        failures.retain(|why| why.contains("indexing"));
+        assert!(failures.is_empty(), "work that stopped for an outage was logged as failed: {failures:?}");
     }
-    assert!(reported.is_empty(), "{reported:?}");
 }
 
-/// No later leader will finish that run.
+/// A job stops because of an outage, but the leader recovers and keeps its term. No later leader will take over the
+/// unfinished run, so the schedule must report it as failed.
 #[tokio::test(start_paused = true)]
 async fn run_that_has_stopped_for_an_outage_fails_if_the_term_goes_on() {
-    let whys = failures(Host::Job, Cause::Outage(0), Into::into).await;
-    assert!(whys.iter().any(|why| why.contains("heartbeats were missing")), "{whys:?}");
+    let failures = logged_failures(Runner::Job, Cause::Outage { remaining: 0 }, Into::into).await;
+
+    assert_contains(&failures.join("\n"), "heartbeats were missing");
 }
 
 #[tokio::test(start_paused = true)]
 async fn failure_during_drain_is_reported_with_its_cause() {
-    for host in HOSTS {
-        let reported = failures(host, Cause::Shutdown, |_| anyhow::anyhow!("no disk").context("flushing").into()).await;
-        assert_eq!(reported, ["flushing: no disk"], "{host:?}");
+    for runner in RUNNERS {
+        let unrelated_error: Wrap = |_| anyhow::anyhow!("no disk").context("flushing").into();
+
+        let failures = logged_failures(runner, Cause::Shutdown, unrelated_error).await;
+
+        assert_eq!(failures, ["flushing: no disk"], "the logged failures of {runner:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn panic_during_drain_is_reported_with_its_message() {
-    for host in HOSTS {
-        let reported = failures(host, Cause::Shutdown, |_| std::panic::resume_unwind(Box::new("poison"))).await;
-        assert_eq!(reported, ["it panicked: poison"], "{host:?}");
+    for runner in RUNNERS {
+        let panic: Wrap = |_| std::panic::resume_unwind(Box::new("injected"));
+
+        let failures = logged_failures(runner, Cause::Shutdown, panic).await;
+
+        assert_eq!(failures, ["it panicked: injected"], "the logged failures of {runner:?}");
     }
 }
 
-/// Such work yields only when it has used up tokio's budget for its task. Timers in that task then look as if not due.
+/// Work that is always ready yields only when it has used up its task's cooperative budget. Without budget, tokio's
+/// timers in the same task return `Pending` even when they are due. The drain timeout must still take effect.
 #[tokio::test(start_paused = true)]
 async fn work_that_is_always_ready_is_dropped_at_the_drain_timeout() {
     let locks = candidate().await;
-    let builder = Elector::builder(&locks, "e").drain_timeout(millis(1_000)).handoff_notice(Duration::ZERO);
+    let builder = Elector::builder(&locks, "e").drain_timeout(seconds(1)).handoff_notice(Duration::ZERO);
     let elector = builder.build().unwrap();
-    let alive = Arc::new(());
-    let weak = Arc::downgrade(&alive);
-    let service = elector.run_in_background(move |leadership| {
-        let alive = weak.upgrade();
+    let marker = Arc::new(());
+    let weak_marker = Arc::downgrade(&marker);
+    let running = elector.run_in_background(move |leadership| {
+        let marker = weak_marker.upgrade();
         async move {
-            let _alive = alive;
+            let _marker = marker;
             leadership.cancelled().await;
             loop {
                 tokio::task::consume_budget().await;
@@ -209,13 +257,15 @@ async fn work_that_is_always_ready_is_dropped_at_the_drain_timeout() {
     });
     elector.wait_for_leadership().await.unwrap();
     sleep(100).await;
-    assert_eq!(Arc::strong_count(&alive), 2);
-    tokio::spawn(service.unwrap().shutdown());
-    // Simulated time does not move by itself while a task is ready.
+    assert_eq!(Arc::strong_count(&marker), 2, "the running work must own the marker");
+
+    tokio::spawn(running.unwrap().shutdown());
+    // Simulated time does not advance by itself while a task is ready.
     for _ in 0..150 {
         tokio::time::advance(millis(10)).await;
     }
-    assert_eq!(Arc::strong_count(&alive), 1, "the work still runs");
-    within(5_000, elector.stopped()).await;
+
+    assert_eq!(Arc::strong_count(&marker), 1, "the work still runs 1.5 s into a drain with a timeout of 1 s");
+    wait_at_most(5_000, "the elector to stop", elector.stopped()).await;
     assert_eq!(elector.status().latest().last_release, Some(ReleaseOutcome::Released));
 }

@@ -1,273 +1,365 @@
-//! A term, and the order in which everything is notified of its end.
+//! An elector under test, and a log of the events at the end of its term.
 
+use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use dynamo_elector::testing::{Call, Fault};
 use dynamo_elector::{
     Demoted, Elector, ElectorBuilder, EndReason, Leadership, ReleaseOutcome, Role, Service, ServiceHandle, Status,
     StatusWatch, TermEnded, Transition, WorkResult,
 };
+use dynamo_elector_rig::simulated::caller::Caller;
 use futures::StreamExt;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tokio::sync::Notify;
 
 use crate::fixture::{TestClient, candidate};
-use crate::support::{Item, at, key_of, raw, snapshot};
+use crate::support::{drop_after, key_of, sleep, snapshot};
+
+/// How long a test waits for an event, in milliseconds.
+const LONGEST_WAIT: u64 = 120_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
+    /// The work has started.
     Elected,
-    /// The transition: the token has fired.
+    /// The elector has published `Transition::Demoted`.
     Demoted,
+    /// The work has seen its cancellation token fire.
     WorkCancelled,
     WorkEnded,
-    /// `on_demoted`.
-    OnDemoted,
+    OnDemotedReturned,
+    /// The elector has sent the release to DynamoDB.
     ReleaseWritten,
-    /// The transition that comes with the outcome in the status.
+    /// The elector has published `Transition::Released`, and its status shows the outcome.
     Released,
 }
 
-/// What happened, in order.
+/// The events so far, in order. Clones share the log.
 #[derive(Clone, Default)]
 pub(super) struct Log {
-    lines: Arc<Mutex<Vec<Event>>>,
-    more: Arc<Notify>,
+    events: Arc<Mutex<Vec<Event>>>,
+    changed: Arc<Notify>,
 }
 
 impl Log {
-    pub(super) fn record(&self, what: Event) {
-        self.lines.lock().unwrap().push(what);
-        self.more.notify_waiters();
+    pub(super) fn record(&self, event: Event) {
+        self.events.lock().unwrap().push(event);
+        self.changed.notify_waiters();
     }
 
-    pub(super) fn has(&self, what: Event) -> bool {
-        self.lines.lock().unwrap().contains(&what)
+    pub(super) fn has(&self, event: Event) -> bool {
+        self.events.lock().unwrap().contains(&event)
     }
 
-    async fn wait(&self, what: Event) {
-        let recorded = tokio::time::timeout(Duration::from_secs(120), async {
+    fn events(&self) -> Vec<Event> {
+        self.events.lock().unwrap().clone()
+    }
+
+    async fn wait_for(&self, caller: Caller, event: Event) {
+        let recorded = async {
             loop {
-                let more = self.more.notified();
-                if self.has(what) {
+                let changed = self.changed.notified();
+                if self.has(event) {
                     return;
                 }
-                more.await;
+                changed.await;
+            }
+        };
+        if drop_after(LONGEST_WAIT, recorded).await.is_none() {
+            let events = self.events();
+            caller.fail(format_args!("no event {event:?} within {LONGEST_WAIT} ms, only {events:?}"));
+        }
+    }
+
+    /// The events at the end of the first term. Concurrent events are put into a fixed order.
+    fn end_of_first_term(&self) -> Vec<Event> {
+        let mut events = self.events();
+        let released = events.iter().position(|event| *event == Event::Released).unwrap();
+        events.truncate(released + 1);
+        events.retain(|event| *event != Event::Elected);
+
+        // The cancellation token and the transition wake two tasks, which may run in either order.
+        if events.starts_with(&[Event::WorkCancelled, Event::Demoted]) {
+            events.swap(0, 1);
+        }
+        // If the work ends first, the keeper sends the release in the same step in which it publishes the demotion.
+        if events.starts_with(&[Event::WorkEnded, Event::ReleaseWritten]) {
+            events.swap(1, 2);
+        }
+        events
+    }
+
+    /// Spawns a task that records the transitions of `elector`.
+    fn record_transitions(&self, elector: &Elector) {
+        let log = self.clone();
+        let mut transitions = elector.transitions();
+        let status = elector.status();
+        tokio::spawn(async move {
+            while let Some(transition) = transitions.next().await {
+                match transition {
+                    Transition::Demoted { reason, .. } => {
+                        if reason.is_forced() {
+                            assert_ne!(status.latest().role, Role::Leader, "the role after the forced end {reason}");
+                        }
+                        log.record(Event::Demoted);
+                    }
+                    Transition::Released { .. } => log.record(Event::Released),
+                    _ => {}
+                }
             }
         });
-        recorded.await.unwrap_or_else(|_| panic!("{what:?} did not happen: {:?}", self.lines.lock().unwrap()));
     }
 }
 
-/// The argument of each callback, and the status at that time.
+/// For each call of a callback, its argument and the elector's status at the time.
 type Calls<T> = Arc<Mutex<Vec<(T, Arc<Status>)>>>;
 
-/// What the test asks the work to do.
+/// What a test can ask the work to do.
 #[derive(Default)]
 pub(super) struct Commands {
     pub(super) resign: Notify,
     pub(super) fail: Notify,
 }
 
+/// An elector whose events, callbacks and metrics are recorded.
 pub(super) struct Trace {
     pub(super) locks: TestClient,
-    /// Another process.
+    /// A client of another process.
     pub(super) rival: TestClient,
     pub(super) elector: Elector,
     pub(super) log: Log,
     pub(super) commands: Arc<Commands>,
-    demoted: Calls<Demoted>,
-    released: Calls<TermEnded>,
-    backup: Mutex<Option<Item>>,
+    on_demoted_calls: Calls<Demoted>,
+    on_released_calls: Calls<TermEnded>,
     metrics: &'static PrometheusRecorder,
     _recording: metrics::LocalRecorderGuard<'static>,
 }
 
 impl Trace {
     pub(super) async fn new(configure: impl FnOnce(ElectorBuilder) -> ElectorBuilder) -> Self {
-        // The guard must live as long as the trace, so the recorder is leaked.
+        // The guard borrows the recorder and lives in the same struct, so the recorder is leaked.
         let recorder: &'static PrometheusRecorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
         let recording = metrics::set_default_local_recorder(recorder);
+
         let [locks, rival] = candidate().pair().await;
         let elector = configure(Elector::builder(&locks, "e")).build().unwrap();
         let log = Log::default();
-        let (mut transitions, transition_log) = (elector.transitions(), log.clone());
-        let status = elector.status();
-        tokio::spawn(async move {
-            while let Some(transition) = transitions.next().await {
-                match transition {
-                    Transition::Demoted { reason, .. } => {
-                        let role = status.latest().role;
-                        assert!(!reason.is_forced() || role != Role::Leader, "{reason}: demoted with the token");
-                        transition_log.record(Event::Demoted);
-                    }
-                    Transition::Released { .. } => transition_log.record(Event::Released),
-                    _ => {}
-                }
-            }
-        });
+        log.record_transitions(&elector);
+
         let trace = Self {
             locks,
             rival,
             elector,
             log,
             commands: Arc::default(),
-            demoted: Arc::default(),
-            released: Arc::default(),
-            backup: Mutex::default(),
+            on_demoted_calls: Arc::default(),
+            on_released_calls: Arc::default(),
             metrics: recorder,
             _recording: recording,
         };
-        trace.locks.faults.set(trace.record_writes());
+        trace.restore_network();
         trace
     }
 
     /// Starts an elector and waits until it leads.
-    pub(super) async fn leading(configure: impl FnOnce(ElectorBuilder) -> ElectorBuilder) -> (Self, ServiceHandle) {
-        let trace = Self::new(configure).await;
-        let running = trace.start();
-        trace.wait_until_leading().await;
-        (trace, running)
+    #[track_caller]
+    pub(super) fn leading(
+        configure: impl FnOnce(ElectorBuilder) -> ElectorBuilder,
+    ) -> impl Future<Output = (Self, ServiceHandle)> {
+        let caller = Caller::capture();
+        async move {
+            let trace = Self::new(configure).await;
+            let running = trace.start();
+            trace.wait_for_election(caller).await;
+            (trace, running)
+        }
     }
 
     pub(super) fn start(&self) -> ServiceHandle {
-        let (log, commands) = (self.log.clone(), Arc::clone(&self.commands));
-        let (demoted, released) = (Arc::clone(&self.demoted), Arc::clone(&self.released));
-        let status = self.elector.status();
-        self.elector.start(Worker { log, commands, demoted, released, status }).unwrap()
+        let worker = Worker {
+            log: self.log.clone(),
+            commands: Arc::clone(&self.commands),
+            on_demoted_calls: Arc::clone(&self.on_demoted_calls),
+            on_released_calls: Arc::clone(&self.on_released_calls),
+            status: self.elector.status(),
+        };
+        self.elector.start(worker).unwrap()
     }
 
-    pub(super) async fn wait_until_leading(&self) {
-        tokio::time::timeout(Duration::from_secs(120), self.elector.wait_for_leadership()).await.unwrap().unwrap();
-        self.log.wait(Event::Elected).await;
+    #[track_caller]
+    pub(super) fn wait_until_leading(&self) -> impl Future<Output = ()> {
+        self.wait_for_election(Caller::capture())
     }
 
-    pub(super) async fn wait_for(&self, what: Event) {
-        self.log.wait(what).await;
+    async fn wait_for_election(&self, caller: Caller) {
+        let result = drop_after(LONGEST_WAIT, self.elector.wait_for_leadership()).await;
+        if !matches!(result, Some(Ok(()))) {
+            caller.fail(format_args!("the elector did not lead within {LONGEST_WAIT} ms: {result:?}"));
+        }
+        self.log.wait_for(caller, Event::Elected).await;
     }
 
-    /// A network without faults, which records each release.
-    pub(super) fn record_writes(&self) -> impl FnMut(&Call) -> Fault + Send + 'static {
+    #[track_caller]
+    pub(super) fn wait_for(&self, event: Event) -> impl Future<Output = ()> {
+        self.log.wait_for(Caller::capture(), event)
+    }
+
+    /// Makes the elector's network deliver all requests, and record each release.
+    pub(super) fn restore_network(&self) {
         let log = self.log.clone();
-        move |call| {
-            // The history of the election looks like a released lock.
+        self.locks.faults.set(move |call: &Call| {
+            // The key matters, because writes to the election's history also set `isReleased`.
             if call.operation == "UpdateItem" && key_of(call) == "e" && call.body.contains(":released") {
                 log.record(Event::ReleaseWritten);
             }
             Fault::Deliver
+        });
+    }
+
+    /// Waits for the end of the first term. Checks the order of its events, and that the status, the callbacks and the
+    /// metrics all report `reason` and `outcome`.
+    #[track_caller]
+    pub(super) fn check(
+        &self,
+        reason: EndReason,
+        outcome: ReleaseOutcome,
+        order: &[Event],
+    ) -> impl Future<Output = ()> {
+        let caller = Caller::capture();
+        let check_without_metrics = self.check_without_metrics(reason, outcome, order);
+        async move {
+            check_without_metrics.await;
+
+            // Metrics are recorded with a short delay.
+            sleep(1).await;
+            self.check_metrics(caller, reason, outcome);
         }
     }
 
-    pub(super) async fn save_backup(&self) {
-        let item = raw(&self.locks.engine, "e").await;
-        self.backup.lock().unwrap().get_or_insert(item.unwrap());
-    }
+    /// Like [`check`](Self::check), but ignores the metrics.
+    #[track_caller]
+    pub(super) fn check_without_metrics(
+        &self,
+        reason: EndReason,
+        outcome: ReleaseOutcome,
+        order: &[Event],
+    ) -> impl Future<Output = ()> {
+        let caller = Caller::capture();
+        async move {
+            self.log.wait_for(caller, Event::Released).await;
+            check_eq(caller, &self.log.end_of_first_term()[..], order, "the order of events");
+            check_eq(caller, alert_names(reason), reason.is_forced(), "whether the alert LocksLost names the reason");
 
-    pub(super) async fn restore_backup(&self) {
-        let item = self.backup.lock().unwrap().take();
-        self.locks.engine.client().put_item().table_name("locks").set_item(item).send().await.unwrap();
-    }
+            let status = self.elector.status().latest();
+            check_eq(caller, status.last_end, Some(reason), "`last_end` in the status");
+            check_eq(caller, status.last_release, Some(outcome), "`last_release` in the status");
 
-    /// Checks the order of all notifications, and that they agree.
-    pub(super) async fn check(&self, reason: EndReason, outcome: ReleaseOutcome, order: &[Event]) {
-        self.check_events(reason, outcome, order).await;
-        self.check_metrics(reason, outcome).await;
-    }
-
-    pub(super) async fn check_events(&self, reason: EndReason, outcome: ReleaseOutcome, order: &[Event]) {
-        self.wait_for(Event::Released).await;
-        let mut events: Vec<Event> = self.log.lines.lock().unwrap().clone();
-        events.truncate(events.iter().position(|events| *events == Event::Released).unwrap() + 1);
-        events.retain(|events| *events != Event::Elected);
-        // The token and the transition wake two tasks at once, in no guaranteed order.
-        if events[..2] == [Event::WorkCancelled, Event::Demoted] {
-            events.swap(0, 1);
-        }
-        // The same holds if the work ends first: the release is sent in the step that publishes the end.
-        if events[..2] == [Event::WorkEnded, Event::ReleaseWritten] {
-            events.swap(1, 2);
-        }
-        assert_eq!(events, order, "{reason}");
-        let alerts = include_str!("../../../../observability/alerts.yml");
-        let locks_lost = alerts.lines().find(|line| line.contains("dynamodb_locks_ended_total")).unwrap();
-        let is_alerted = locks_lost.split(['"', '|']).any(|text| text == reason.as_str());
-        assert_eq!(is_alerted, reason.is_forced(), "{reason}: the alert LocksLost names exactly the forced ends");
-        let status = self.elector.status().latest();
-        assert_eq!((status.last_end, status.last_release), (Some(reason), Some(outcome)));
-        if order.contains(&Event::OnDemoted) {
-            // The callback with the outcome runs after everything else.
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            let (demoted, released) = (self.demoted.lock().unwrap(), self.released.lock().unwrap());
-            let (term, then) = &demoted[0];
-            assert_eq!((term.reason, then.last_end), (reason, Some(reason)));
-            assert!(term.fencing_token > 0 && !term.time_left.is_zero());
-            assert_eq!(then.last_release, None, "{reason}: no release before the callback has returned");
-            let (ended, then) = &released[0];
-            assert_eq!((ended.fencing_token, ended.reason, ended.outcome), (term.fencing_token, reason, outcome));
-            assert!(ended.held_for >= term.held_for);
-            assert_eq!(then.last_release, Some(outcome), "{reason}: the status already shows the outcome");
+            if order.contains(&Event::OnDemotedReturned) {
+                // `on_released` is called after the transition has been published.
+                sleep(1).await;
+                self.check_callbacks(caller, reason, outcome);
+            }
         }
     }
 
-    async fn check_metrics(&self, reason: EndReason, outcome: ReleaseOutcome) {
-        // The telemetry thread records with a short delay.
-        tokio::time::sleep(Duration::from_millis(1)).await;
+    fn check_callbacks(&self, caller: Caller, reason: EndReason, outcome: ReleaseOutcome) {
+        let Some((demoted, status)) = self.on_demoted_calls.lock().unwrap().first().cloned() else {
+            caller.fail("`on_demoted` was not called");
+        };
+        check_eq(caller, demoted.reason, reason, "the reason that `on_demoted` got");
+        if demoted.fencing_token == 0 {
+            caller.fail(format_args!("`on_demoted` got no fencing token: {demoted:?}"));
+        }
+        if demoted.time_left.is_zero() {
+            caller.fail(format_args!("`on_demoted` got no time to stop the work: {demoted:?}"));
+        }
+        check_eq(caller, status.last_end, Some(reason), "`last_end` during `on_demoted`");
+        check_eq(caller, status.last_release, None, "`last_release` during `on_demoted`");
+
+        let Some((ended, status)) = self.on_released_calls.lock().unwrap().first().cloned() else {
+            caller.fail("`on_released` was not called");
+        };
+        check_eq(caller, ended.fencing_token, demoted.fencing_token, "the fencing token that `on_released` got");
+        check_eq(caller, ended.reason, reason, "the reason that `on_released` got");
+        check_eq(caller, ended.outcome, outcome, "the outcome that `on_released` got");
+        if ended.held_for < demoted.held_for {
+            caller.fail(format_args!("`held_for` fell between the callbacks: {demoted:?}, then {ended:?}"));
+        }
+        check_eq(caller, status.last_release, Some(outcome), "`last_release` during `on_released`");
+    }
+
+    fn check_metrics(&self, caller: Caller, reason: EndReason, outcome: ReleaseOutcome) {
         let metrics = snapshot(self.metrics);
-        for (name, value) in [
+        let is_leader = self.elector.status().latest().is_leader();
+        for (series, expected) in [
             (format!("leader_election_terms_ended_total{{name=e,reason={reason}}}"), 1.0),
             (format!("leader_election_release_total{{name=e,outcome={}}}", outcome.as_str()), 1.0),
             ("leader_election_term_duration_seconds{name=e}".into(), 1.0),
             ("leader_election_drain_seconds{name=e}".into(), 1.0),
-            ("leader_election_master_status{name=e}".into(), f64::from(self.elector.status().latest().is_leader())),
+            ("leader_election_master_status{name=e}".into(), f64::from(is_leader)),
         ] {
-            assert!((at(&metrics, &name) - value).abs() < 1e-9, "{name} is not {value} in {metrics:#?}");
+            let Some(value) = metrics.get(&series) else {
+                caller.fail(format_args!("the metric {series} is missing in {metrics:#?}"));
+            };
+            check_eq(caller, *value, expected, &format!("the metric {series}"));
         }
     }
 }
 
-/// Works until it is asked to stop, and then takes some time.
+fn check_eq<T: PartialEq + Debug>(caller: Caller, actual: T, expected: T, what: &str) {
+    if actual != expected {
+        caller.fail(format_args!("{what} is wrong\n  actual: {actual:?}\nexpected: {expected:?}"));
+    }
+}
+
+/// Whether the alert LocksLost fires for leases that end for `reason`.
+fn alert_names(reason: EndReason) -> bool {
+    let alerts = include_str!("../../../../observability/alerts.yml");
+    let locks_lost = alerts.lines().find(|line| line.contains("dynamodb_locks_ended_total")).unwrap();
+    locks_lost.split(['"', '|']).any(|text| text == reason.as_str())
+}
+
+/// A service that works until it is cancelled or gets a command, and then takes 300 ms to stop.
 struct Worker {
     log: Log,
     commands: Arc<Commands>,
-    demoted: Calls<Demoted>,
-    released: Calls<TermEnded>,
+    on_demoted_calls: Calls<Demoted>,
+    on_released_calls: Calls<TermEnded>,
     status: StatusWatch,
 }
 
 impl Service for Worker {
     async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
         self.log.record(Event::Elected);
+
+        let mut result = Ok(());
         tokio::select! { biased;
             () = leadership.cancelled() => self.log.record(Event::WorkCancelled),
             () = self.commands.resign.notified() => {
-                let (cancelled, stopped) = (leadership.cancelled(), leadership.resign());
-                tokio::pin!(stopped);
+                let cancelled = leadership.cancelled();
                 tokio::select! { biased;
                     () = cancelled => self.log.record(Event::WorkCancelled),
-                    _ = &mut stopped => panic!("released while the work still runs"),
+                    outcome = leadership.resign() => panic!("`resign` returned {outcome:?} while the work still ran"),
                 }
             }
-            () = self.commands.fail.notified() => {
-                tokio::time::sleep(Duration::from_millis(300)).await;
-                self.log.record(Event::WorkEnded);
-                return Err("it can't".into());
-            }
+            () = self.commands.fail.notified() => result = Err("injected failure".into()),
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+
+        sleep(300).await;
         self.log.record(Event::WorkEnded);
-        Ok(())
+        result
     }
 
     async fn on_demoted(&mut self, demoted: Demoted) {
-        let then = self.status.latest();
-        // The release must wait until this returns.
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        self.demoted.lock().unwrap().push((demoted, then));
-        self.log.record(Event::OnDemoted);
+        let status = self.status.latest();
+        // A release that did not wait for this callback would be written during this sleep.
+        sleep(100).await;
+        self.on_demoted_calls.lock().unwrap().push((demoted, status));
+        self.log.record(Event::OnDemotedReturned);
     }
 
     async fn on_released(&mut self, term: TermEnded) {
-        self.released.lock().unwrap().push((term, self.status.latest()));
+        self.on_released_calls.lock().unwrap().push((term, self.status.latest()));
     }
 }
