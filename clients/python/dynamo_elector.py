@@ -907,12 +907,19 @@ class _Holding:
             return
 
         # The next step does not need this renewal, so it does not wait for a sidecar that has just kept others waiting.
-        address = self._sidecar.address()
-        if address in _silent_at:
+        if self._sidecar_silent_at() is not None:
             return
-        if _is_recent(_slow_at.get(address)) and self.left() > _DELAY_MEMORY:
+        if _is_recent(_slow_at.get(self._sidecar.address())) and self.left() > _DELAY_MEMORY:
             return
         self._renew_now()
+
+    def _sidecar_silent_at(self) -> float | None:
+        """When a renewal of any lease last timed out. None if the sidecar has made this lease a promise since."""
+        assert self._sidecar
+        silent_at = _silent_at.get(self._sidecar.address())
+        if silent_at is None or silent_at < self._promised_at:
+            return None
+        return silent_at
 
     def _renew_until_left(self, seconds: float) -> None:
         """A promise ages while the work on other threads or greenlets takes its steps, so then this asks again."""
@@ -926,14 +933,13 @@ class _Holding:
     def _renew_now(self) -> None:
         """Also blocks an event loop, which keeps the work from taking a step before the answer."""
         request = self.renewal_request(longest=_CONFIRM_TIMEOUT)
-        address = request.sidecar.address()
-        if _is_recent(_silent_at.get(address)):
+        if _is_recent(self._sidecar_silent_at()):
             self._trouble = self._trouble or f"no answer from {request.sidecar.label}: timed out"
             return
 
         self.on_renewal(_send(request, self))
         if request.age() > _SLOW_RENEWAL:
-            _slow_at[address] = _now()
+            _slow_at[request.sidecar.address()] = _now()
 
     def check_watchdog(self) -> None:
         watchdog = self._options.watchdog
@@ -1946,7 +1952,7 @@ class AsyncLeader(_BaseLeader):
     async def stop(self, timeout: float | timedelta | None = 10) -> None:
         """Tells the work to end, cancels it after `timeout`, and waits for the release of its term.
 
-        If the work itself calls it, it returns immediately.
+        If the work itself calls it, it returns immediately, and the work still has `timeout` to end.
         """
         import asyncio
 
@@ -1957,6 +1963,8 @@ class AsyncLeader(_BaseLeader):
             if not term.grant:
                 term.abandon()
             if term.work is asyncio.current_task():
+                if seconds != math.inf:
+                    asyncio.get_running_loop().call_later(seconds, term.cancel_work)
                 return
             try:
                 await _wait(self._task, seconds)

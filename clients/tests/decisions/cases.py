@@ -14,7 +14,7 @@ The work of a case is a list of these steps:
     step        has an effect
     throw       fails
     abort       passes the request to stop on as an error: an AbortError in Node, and a cancellation in asyncio
-    stop        waits for `stop` of its own leader
+    stop [S]    waits for `stop` of its own leader, with this timeout
 
 The expected decisions are, in their order, each with its time if that matters:
 
@@ -91,6 +91,7 @@ LEAVES_TO_KEEPER = "Python gives an unused lease back in the background, because
 RELEASES_FIRST = "`onError` may end the process, so Node releases first."
 NO_BUSY_LOOP = "Threads have no event loop that other code could keep busy."
 ASKS_IN_ENSURE = "Python's `ensure` can wait for the sidecar. In Node, only `sleep` can."
+MUST_NOT_AWAIT_STOP = "Node can't tell who calls `stop`, so its manual says that the work must not await it."
 
 ACQUIRING = [
     Case("free lock is taken and released", "step", "0 acquire, 0 step, 0 release, 0 done"),
@@ -445,7 +446,34 @@ LEADING = [
         call="lead",
         stop_at=5,
         differs={"node": None},
-        why="Node can't tell who calls `stop`, so its manual says that the work must not await it.",
+        why=MUST_NOT_AWAIT_STOP,
+    ),
+    Case(
+        "work that stops its own leader and goes on is cancelled after the timeout",
+        "idle 1, stop 2, idle 15, step",
+        "0 acquire, 16 step, 16 release, 30 done",
+        call="lead",
+        stop_at=30,
+        differs={"asyncio": "0 acquire, 3 cancelled, 3 release, 30 done", "node": None},
+        why=f"{CANCELS} {MUST_NOT_AWAIT_STOP}",
+    ),
+    Case(
+        "work that stops its own leader may clean up within the timeout",
+        "idle 1, stop 2, idle 1.9, step",
+        "0 acquire, 2.9 step, 2.9 release, 30 done",
+        call="lead",
+        stop_at=30,
+        differs={"node": None},
+        why=MUST_NOT_AWAIT_STOP,
+    ),
+    Case(
+        "work that stops its own leader without a timeout is never cancelled",
+        "idle 1, stop inf, idle 15, step",
+        "0 acquire, 16 step, 16 release, 30 done",
+        call="lead",
+        stop_at=30,
+        differs={"node": None},
+        why=MUST_NOT_AWAIT_STOP,
     ),
 ]
 
@@ -460,6 +488,21 @@ def batches(blocks, seconds, promised, stagger):
         is_auto_started=True,
         acquire={0: grant(promised, after=0.01)},
         renew={0: promise(promised, after=0.002)},
+    )
+
+
+def renews_after_recovery(seconds: float) -> Case:
+    """The renewal of the first lease gets no answer until 2.5 s. Then the sidecar recovers, and grants the second."""
+    return Case(
+        f"lease that is granted {seconds} s after a silence is renewed between its blocking steps",
+        "block 1.5, ensure 0, step",
+        "acquire, renew, step, release, done",
+        blocks=2,
+        stagger=2.5 + seconds,
+        acquire={0: grant(4), 2.5: grant(3)},
+        renew={0: SILENCE, 2.5: promise(3)},
+        differs={"threads": None, "node": None},
+        why=f"{ASKS_IN_ENSURE} A thread renews between the steps anyway.",
     )
 
 
@@ -540,6 +583,7 @@ CONCURRENT = [
         differs={"node": None},
         why=ASKS_IN_ENSURE,
     ),
+    *(renews_after_recovery(seconds) for seconds in [0.1, 60]),
 ]
 
 CASES = ACQUIRING + RENEWING + LOSING + BLOCKING + ENDING + LEADING + CONCURRENT

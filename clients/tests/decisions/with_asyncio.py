@@ -40,6 +40,8 @@ async def take_steps(world, name, lease, leader):
             lease.lost.is_set()
         elif verb == "step":
             world.note(name, "step")
+        elif verb == "stop" and argument:
+            await leader.stop(float(argument))
         elif verb == "stop":
             await leader.stop()
         elif verb == "abort":

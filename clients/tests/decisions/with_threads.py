@@ -93,6 +93,8 @@ def work(world, name, lease, leader=None):
             lease.lost.is_set()
         elif verb == "step":
             world.note(name, "step")
+        elif verb == "stop" and argument:
+            leader.stop(float(argument))
         elif verb == "stop":
             leader.stop()
         else:
