@@ -105,6 +105,22 @@ pub(crate) fn report_in_background(text: impl Display + Send + 'static) {
     report_with_timeout(text, Duration::ZERO);
 }
 
+/// Shows a message on the controlling terminal, unless stderr goes there. This is for the answer to a key, which the
+/// user must see wherever the output goes. A new thread writes it, because a terminal can block too.
+pub(crate) fn copy_to_terminal(text: &str) {
+    // Only the controlling terminal names its foreground group.
+    let is_stderr_on_terminal = rustix::termios::tcgetpgrp(std::io::stderr()).is_ok();
+    if is_stderr_on_terminal {
+        return;
+    }
+
+    let line = format!("dynamo-elector: {text}\n");
+    _ = std::thread::Builder::new().spawn(move || {
+        let mut terminal = std::fs::File::options().write(true).open("/dev/tty")?;
+        terminal.write_all(line.as_bytes())
+    });
+}
+
 /// Prints an error from a new thread, and waits up to `timeout` for the write. This is for a process that is about to
 /// exit, where the message would be lost without the wait.
 pub(crate) fn report_with_timeout(text: impl Display + Send + 'static, timeout: Duration) {

@@ -21,7 +21,7 @@ use super::clock::boot_time;
 use super::decide::{
     CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SighupMeaning, SignalSender, StopRequests, SuspendAnswer,
 };
-use crate::output::report_in_background;
+use crate::output::{copy_to_terminal, report_in_background};
 
 /// The signal mask with which this process was started.
 static INHERITED_MASK: OnceLock<SigSet> = OnceLock::new();
@@ -247,14 +247,18 @@ impl StopSignals {
 
         let mut answer = SuspendAnswer::PressCtrlC;
         self.requests.send_modify(|requests| answer = requests.receive_suspend(sender, boot_time()));
-        report_in_background(match answer {
+        let message = match answer {
+            SuspendAnswer::Refused => REFUSAL.to_owned(),
             SuspendAnswer::PressCtrlC => format!("{REFUSAL} Press Ctrl-C to end it."),
-            SuspendAnswer::RepeatCtrlZ => format!(
-                "{REFUSAL} If Ctrl-C does not end the command, press Ctrl-Z again within {} s to stop it.",
-                CTRL_Z_WINDOW.as_secs()
-            ),
-            SuspendAnswer::Stopping => "stopping the command. Press Ctrl-C to kill it.".to_owned(),
-        });
+            SuspendAnswer::RepeatCtrlZ => {
+                format!("{REFUSAL} Pressing Ctrl-Z again within {} s terminates the command.", CTRL_Z_WINDOW.as_secs())
+            }
+            SuspendAnswer::Stopping => "terminating the command. Press Ctrl-C to kill it.".to_owned(),
+        };
+        if sender == SignalSender::Keyboard {
+            copy_to_terminal(&message);
+        }
+        report_in_background(message);
 
         // Resume the command and the other processes of this group, which the terminal may have suspended.
         signal_own_group(Signal::CONT);

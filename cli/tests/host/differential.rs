@@ -10,8 +10,9 @@ use dynamo_elector_rig::cli::{Bash, Caller, Place};
 use scripts::{DIFFERENT, SAME, Script};
 
 const THREADS: usize = 4;
-/// The time between two control keys. Without it, the kernel would merge their signals.
-const KEY_INTERVAL: Duration = Duration::from_millis(300);
+/// The time between two control keys. Without it, the kernel would merge their signals, and `lock` would count two
+/// presses of Ctrl-Z as one.
+const KEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All that the user of a script can see.
 #[derive(Debug, PartialEq)]

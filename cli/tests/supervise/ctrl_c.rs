@@ -2,11 +2,14 @@
 
 #![cfg(target_os = "linux")]
 
+use std::time::Duration;
+
 use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
+const CTRL_Z_WARNING: &str = "Pressing Ctrl-Z again within 5 s terminates the command";
 /// The pause lets the guard report the start.
 const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
 
@@ -122,12 +125,36 @@ fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
 
         shell.type_keys(CTRL_Z);
         place.wait_for_line("errors", "Ctrl-Z again");
+        std::thread::sleep(Duration::from_secs(1)); // A quicker press would count as the same one.
         assert_eq!(place.lines("log"), ["ready"], "{verb}");
 
         shell.type_keys(CTRL_Z);
         shell.finish();
         assert_eq!(place.lines("log"), ["ready", "stopped", "next 143"], "{verb}");
         assert_eq!(place.state("k"), "released");
+    }
+}
+
+#[test]
+fn terminal_answers_ctrl_z_once_wherever_the_output_goes() {
+    for (verb, answer) in [
+        ("lock k", CTRL_Z_WARNING),
+        ("lock k > output 2>&1", CTRL_Z_WARNING),
+        ("lock k > /dev/null 2>&1 < /dev/null", CTRL_Z_WARNING),
+        ("run k --on-success exit > output 2>&1", "Press Ctrl-C to end it"),
+    ] {
+        let place = Place::new();
+        place.write("job", WORK);
+        let mut shell = Bash::start(&place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
+        place.wait_for_line("log", "ready");
+
+        shell.type_keys(CTRL_Z);
+        let mut screen = shell.wait_for_screen(answer);
+
+        place.write("finish", "");
+        screen += &shell.finish().1;
+        assert_eq!(screen.matches(answer).count(), 1, "{verb}: {screen}");
+        assert_eq!(place.lines("log"), ["ready", "next 0"], "{verb}");
     }
 }
 

@@ -10,8 +10,10 @@ use crate::exit;
 /// Wrappers such as `timeout`, make and npm forward a signal that their whole process group has already received. A
 /// signal that a process sends within this time after the first signal counts as such an echo.
 const ECHO_WINDOW: Duration = Duration::from_millis(400);
-/// Ctrl-Z stops a command that handles Ctrl-C itself if the key is typed twice within this time.
+/// Ctrl-Z terminates a command that handles Ctrl-C itself if the key is typed twice within this time.
 pub(crate) const CTRL_Z_WINDOW: Duration = Duration::from_secs(5);
+/// Two presses of Ctrl-Z within this time count as one, because the user can't have read the warning between them.
+const DOUBLE_PRESS: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignalSender {
@@ -33,9 +35,11 @@ pub(crate) enum CtrlCTarget {
 /// What this program tells the user after SIGTSTP. It is never suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SuspendAnswer {
+    /// A process has sent the signal, and the command handles the keys, so no advice about keys is certain.
+    Refused,
     /// Ctrl-C ends this program.
     PressCtrlC,
-    /// The command may survive Ctrl-C, but a repeated Ctrl-Z stops it.
+    /// The command may survive Ctrl-C, but a repeated Ctrl-Z terminates it.
     RepeatCtrlZ,
     /// Ctrl-Z was repeated, which counts as SIGTERM.
     Stopping,
@@ -96,10 +100,10 @@ impl StopRequests {
             return SuspendAnswer::PressCtrlC;
         }
         if sender == SignalSender::Process {
-            return SuspendAnswer::RepeatCtrlZ;
+            return SuspendAnswer::Refused;
         }
 
-        let is_repeated = self.ctrl_z_at.is_some_and(|at| now <= at + CTRL_Z_WINDOW);
+        let is_repeated = self.ctrl_z_at.is_some_and(|at| at + DOUBLE_PRESS < now && now <= at + CTRL_Z_WINDOW);
         self.ctrl_z_at = Some(now);
         if !is_repeated {
             return SuspendAnswer::RepeatCtrlZ;
@@ -222,13 +226,28 @@ mod tests {
         for gap in (0..10_000).step_by(100) {
             for senders in [[Keyboard, Keyboard], [Keyboard, Process], [Process, Keyboard], [Process, Process]] {
                 let mut requests = after_signals(CtrlCTarget::Command, &[(SIGINT, Keyboard, 0)]);
-                assert_eq!(requests.receive_suspend(senders[0], Duration::ZERO), SuspendAnswer::RepeatCtrlZ);
+                let first_answer = requests.receive_suspend(senders[0], Duration::ZERO);
+                assert_eq!(first_answer == SuspendAnswer::RepeatCtrlZ, senders[0] == Keyboard, "{senders:?}");
                 let answer = requests.receive_suspend(senders[1], Duration::from_millis(gap));
 
-                let stops = gap <= 5_000 && senders == [Keyboard, Keyboard];
+                let stops = (501..=5_000).contains(&gap) && senders == [Keyboard, Keyboard];
                 assert_eq!(answer == SuspendAnswer::Stopping, stops, "{gap} {senders:?}");
                 assert_eq!(requests.first(), stops.then_some(SIGTERM), "{gap} {senders:?}");
             }
+        }
+    }
+
+    #[test]
+    fn ctrl_z_that_is_held_or_hammered_counts_as_one_press() {
+        for gap in [30, 300, 500] {
+            let mut requests = after_signals(CtrlCTarget::Command, &[]);
+            for press in 0..20 {
+                let answer = requests.receive_suspend(Keyboard, Duration::from_millis(press * gap));
+                assert_eq!(answer, SuspendAnswer::RepeatCtrlZ, "press {press}, {gap} ms apart");
+            }
+
+            let after_a_pause = Duration::from_millis(20 * gap + 1_000);
+            assert_eq!(requests.receive_suspend(Keyboard, after_a_pause), SuspendAnswer::Stopping, "{gap} ms apart");
         }
     }
 

@@ -55,6 +55,17 @@ impl Bash {
         self.screen.write_all(keys.as_bytes()).unwrap();
     }
 
+    /// Waits until the terminal shows `text`. Returns the output up to then, which later calls don't return again.
+    pub fn wait_for_screen(&mut self, text: &str) -> String {
+        let mut output = Vec::new();
+        wait_for(text, || {
+            // A terminal without further output returns an error.
+            _ = self.screen.read_to_end(&mut output);
+            let screen = String::from_utf8_lossy(&output);
+            screen.contains(text).then(|| screen.replace('\r', ""))
+        })
+    }
+
     /// Waits for the end of the shell, and returns its status and all output.
     pub fn finish(&mut self) -> (ExitStatus, String) {
         let mut output = Vec::new();
