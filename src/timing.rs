@@ -30,7 +30,8 @@ const DEFAULT_DRIFT: f64 = 0.01;
 /// | [`fast`](Self::fast) | 5 s | 1 s | 4 s | 1 s | 0.5 s | 0.5 s | ± 8.1 % |
 /// | [`aggressive`](Self::aggressive) | 3 s | 0.75 s | 2.4 s | 0.8 s | 0.4 s | 0.5 s | ± 6.2 % |
 ///
-/// chrony may slew a clock by 8.33 %. `economy` and `default` tolerate that, `fast` and `aggressive` do not.
+/// Within the last column's bound, no two leases are valid at once. But work is only certain to stop in time within
+/// [`max_drift`](Self::max_drift), 1 % by default. chrony may slew a clock by 8.33 %, so set its `maxslewrate` to 10000.
 ///
 /// # What a leader survives
 ///

@@ -60,7 +60,8 @@ pub(super) async fn check(start: &ClockSample, timing: &Timing, findings: &mut F
     }
 }
 
-/// The largest rate error `rho` at which the old leader still stops before the new leader starts.
+/// The largest rate error `rho` at which the old leader's lease still ends before the new leader starts. The time that
+/// its work gets to stop is only certain within `Timing::max_drift`.
 ///
 /// It solves `lease * (1 - rho) / (1 + rho) = validity + guard time`; see docs/guarantees.md.
 fn tolerance(timing: &Timing) -> f64 {
@@ -71,7 +72,12 @@ fn tolerance(timing: &Timing) -> f64 {
 
 fn report_rate(error: f64, timing: &Timing, findings: &mut Findings) {
     let tolerance = tolerance(timing);
-    let text = format!("its rate is corrected by {:.3} %; up to {:.1} % are fine", error.abs() * 1e2, tolerance * 1e2);
+    let text = format!(
+        "its rate is corrected by {:.3} %; work stops in time up to {:.1} %, and leases hold up to {:.1} %",
+        error.abs() * 1e2,
+        timing.max_drift() * 1e2,
+        tolerance * 1e2
+    );
     if error.abs() < tolerance {
         return findings.ok("clock", text);
     }
@@ -87,8 +93,11 @@ fn report_chrony(path: &str, config: &str, timing: &Timing, findings: &mut Findi
     let max_slew = configured_ppm.map_or(CHRONY_DEFAULT_MAX_SLEW, |ppm| ppm / 1e6);
 
     let text = format!("chrony may correct the rate of the clock by {:.1} %", max_slew * 1e2);
-    if max_slew < tolerance(timing) {
+    if max_slew <= timing.max_drift() {
         return findings.ok("chrony", text);
+    }
+    if max_slew < tolerance(timing) {
+        return findings.ok("chrony", format!("{text}; leases hold, but work may stop late: set maxslewrate 10000"));
     }
 
     let fix = format!("echo 'maxslewrate 10000' | sudo tee -a {path}; sudo systemctl restart chronyd");
