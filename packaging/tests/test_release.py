@@ -65,7 +65,8 @@ def write_clone(clone):
         (clone / script).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / script, clone / script)
     manifest = (ROOT / "Cargo.toml").read_text()
-    version, requirement = (re.search(rf"^{start}.*", manifest, re.M)[0] for start in ["version =", "dynamo-elector ="])
+    version = re.search(r"^version = .*", manifest, re.M)[0]
+    requirement = re.search(r"^dynamo-elector = .*version.*", manifest, re.M)[0]
     package = '[package]\nname = "{}"\nversion.workspace = true\nedition = "2024"\n'.format
     workspace = f"[workspace]\nmembers = ['cli']\n[workspace.package]\n{version}\n[workspace.dependencies]\n"
     files = {"Cargo.toml": f"{package('dynamo-elector')}{workspace}{requirement}\n", "src/lib.rs": ""}
@@ -197,6 +198,18 @@ class Release(unittest.TestCase):
         self.passes(self.script("version", "0.3.0"))
         self.fails(self.publish("--rehearse"), "has no file dynamo_elector-0.3.0-")
         self.assertEqual(self.registries.log, [])
+
+    def test_first_release_keeps_what_the_changelog_offers(self) -> None:
+        changelog = self.clone / "CHANGELOG.md"
+        notice = "No version is published yet. The first will be 0.1.0."
+        changelog.write_text(f"# Changelog\n\n{notice}\n\n## [Unreleased]\n\n- A feature.\n")
+
+        for version in ["0.1.0-rc.1", "0.1.0-rc.2", "0.1.0", "0.1.0", "0.1.1"]:
+            self.passes(self.script("version", version))
+            self.passes(self.script("version", "--check", version))
+
+        paragraphs = re.sub(r" - \d{4}-\d\d-\d\d", "", changelog.read_text()).split("\n\n")
+        self.assertEqual(paragraphs, ["# Changelog", "## [Unreleased]", "## [0.1.1]", "## [0.1.0]", "- A feature.\n"])
 
     def test_version_must_suit_all_registries(self):
         before = self.passes(self.script("version"))
