@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use axum::http::{HeaderMap, StatusCode, header};
+use clap::Parser;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Bytes;
 use hyper_util::client::legacy::Client;
@@ -16,12 +17,17 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::options::Options;
+
 /// Longer than any step takes, even on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Replica {
     process: Child,
+    /// Where the drill calls it.
     url: String,
+    /// Where followers send its clients. As in a container, that is not the address on which it listens.
+    advertised: String,
 }
 
 struct Answer {
@@ -37,9 +43,14 @@ impl Answer {
 }
 
 pub(super) async fn run() -> anyhow::Result<()> {
+    let without_url = Options::parse_from(["replica"]);
+    for address in ["0.0.0.0:8080", "[::]:8080"] {
+        ensure!(without_url.own_url(address.parse()?).is_err(), "no client can reach {address}");
+    }
+
     let scratch = tempfile::tempdir()?;
     let file = scratch.path().join("service.db");
-    let mut replicas = vec![Replica::start(&file).await?, Replica::start(&file).await?];
+    let mut replicas = vec![Replica::start(&file, "web-1").await?, Replica::start(&file, "web-2").await?];
 
     for replica in &replicas {
         replica.wait_until("/readyz", |answer| answer.status == StatusCode::OK).await?;
@@ -54,11 +65,11 @@ pub(super) async fn run() -> anyhow::Result<()> {
     ensure!(served.status == StatusCode::OK && served.body.contains("\"fencing_token\":1"), "{}", served.body);
     let redirected = other.wait_until("/jobs?page=2", |answer| answer.status == StatusCode::TEMPORARY_REDIRECT).await?;
     println!("{} follows, /jobs: to {}", other.url, redirected.header(header::LOCATION));
-    ensure!(redirected.header(header::LOCATION) == format!("{}/jobs?page=2", leader.url));
+    ensure!(redirected.header(header::LOCATION) == format!("{}/jobs?page=2", leader.advertised));
     for replica in [&leader, &other] {
         let body = replica.get("/leader").await?.body;
         println!("{} on /leader: {body}", replica.url);
-        ensure!(body.contains(&format!("\"advertised\":\"{}\"", leader.url)));
+        ensure!(body.contains(&format!("\"advertised\":\"{}\"", leader.advertised)));
         ensure!(replica.get("/readyz").await?.status == StatusCode::OK, "readiness is not leadership");
     }
     leader.shows("leader_election_master_status{name=\"jobs\",table=\"locks\"} 1").await?;
@@ -93,15 +104,16 @@ async fn who_serves(replicas: &[Replica]) -> anyhow::Result<usize> {
 }
 
 impl Replica {
-    async fn start(file: &Path) -> anyhow::Result<Self> {
+    async fn start(file: &Path, host: &str) -> anyhow::Result<Self> {
+        let advertised = format!("http://{host}.example");
         // If this process is killed, `--seconds` ends its children.
-        let options = ["--serve", "127.0.0.1:0", "--seconds", "60", "--path"];
+        let options = ["--serve", "127.0.0.1:0", "--advertise", &advertised, "--seconds", "60", "--path"];
         let mut command = Command::new(std::env::current_exe()?);
         let mut process = command.args(options).arg(file).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let output = process.stdout.take().context("a replica without output")?;
         let url =
             timeout(STEP_TIMEOUT, BufReader::new(output).lines().next_line()).await??.context("it did not start")?;
-        Ok(Self { process, url })
+        Ok(Self { process, url, advertised })
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<Answer> {

@@ -11,6 +11,7 @@
 //!
 //! `cargo run --example leadership_metrics` starts two replicas as processes on one database file. It calls their
 //! routes, stops the leader, and checks the responses. `-- --serve 127.0.0.1:8080` runs one replica until SIGTERM.
+//! In a container, pass `--serve 0.0.0.0:8080 --advertise http://HOST:8080`, with a host that clients can reach.
 
 mod drill;
 mod options;

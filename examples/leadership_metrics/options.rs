@@ -1,7 +1,9 @@
 //! The command line of a replica, and the store that it names.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use anyhow::ensure;
 use clap::Parser;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
@@ -11,6 +13,9 @@ pub(crate) struct Options {
     /// Serves on this address, like 127.0.0.1:8080; with port 0 the system chooses one. Default: the drill.
     #[arg(long)]
     pub(crate) serve: Option<String>,
+    /// The URL at which clients reach this replica, like `http://10.0.0.7:8080`. Default: the address of `--serve`.
+    #[arg(long, requires = "serve")]
+    pub(crate) advertise: Option<String>,
     /// Stops after this many seconds. Default: at SIGTERM or Ctrl-C.
     #[arg(long, requires = "serve")]
     pub(crate) seconds: Option<u64>,
@@ -23,6 +28,15 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// The URL to which followers redirect clients while this replica leads.
+    pub(crate) fn own_url(&self, bound: SocketAddr) -> anyhow::Result<String> {
+        if let Some(url) = &self.advertise {
+            return Ok(url.clone());
+        }
+        ensure!(!bound.ip().is_unspecified(), "clients can't be redirected to {bound}: add --advertise URL");
+        Ok(format!("http://{bound}"))
+    }
+
     /// On AWS this is `LockClient::builder(&sdk_client, "locks")`.
     pub(crate) fn locks(&self) -> anyhow::Result<LockClientBuilder> {
         let engine = match &self.path {

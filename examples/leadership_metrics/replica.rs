@@ -15,7 +15,8 @@ use super::service;
 pub(super) async fn run(options: &Options, address: &str) -> anyhow::Result<()> {
     let metrics = service::install_metrics()?;
     let listener = TcpListener::bind(address).await?;
-    let own_url = format!("http://{}", listener.local_addr()?);
+    let bound = listener.local_addr()?;
+    let own_url = options.own_url(bound)?;
     let locks = options.locks()?.build().await?;
 
     // This election changes its leader regularly. Each leader runs the job.
@@ -39,8 +40,8 @@ pub(super) async fn run(options: &Options, address: &str) -> anyhow::Result<()> 
         });
     }
 
-    println!("{own_url}");
-    service::serve(&locks, listener, metrics).await?;
+    println!("http://{bound}");
+    service::serve(&locks, listener, &own_url, metrics).await?;
 
     reports.shutdown().await;
     shards.shutdown().await;

@@ -30,8 +30,15 @@ pub(crate) fn install_metrics() -> anyhow::Result<PrometheusHandle> {
 }
 
 /// Serves until SIGTERM or Ctrl-C, and returns when the lease is released and all requests have ended.
-pub(crate) async fn serve(locks: &LockClient, listener: TcpListener, metrics: PrometheusHandle) -> anyhow::Result<()> {
-    let own_url = format!("http://{}", listener.local_addr()?); // followers redirect to the leader's URL
+///
+/// Followers redirect clients to the leader's `own_url`, so clients must be able to reach it. In a container, take it
+/// from your configuration, such as the pod's IP address: the listener's address is usually `0.0.0.0`.
+pub(crate) async fn serve(
+    locks: &LockClient,
+    listener: TcpListener,
+    own_url: &str,
+    metrics: PrometheusHandle,
+) -> anyhow::Result<()> {
     let elector = Elector::builder(locks, "jobs").advertise(own_url).start()?.into_elector();
     elector.shutdown_on_signal()?;
 
