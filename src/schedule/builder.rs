@@ -37,6 +37,7 @@ const ALL_JOBS: &str = "*";
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::sync::Arc;
 /// use std::time::Duration;
 ///
 /// use dynamo_elector::schedule::{Job, Run, Schedule};
@@ -48,10 +49,14 @@ const ALL_JOBS: &str = "*";
 ///
 /// let billing = Job::cron("nightly-billing", "0 2 * * *").time_zone("Europe/Berlin").at_most_once();
 /// let sweep = Job::every("sweep", Duration::from_secs(300)).at_least_once();
+/// let customers = Arc::new(vec!["acme", "globex"]); // shared state, such as a database pool
 /// let schedule = Schedule::builder(&elector)
-///     .job(billing, async |run: Run| {
-///         println!("billing {}", run.id());
-///         Ok(())
+///     .job(billing, move |run: Run| {
+///         let customers = Arc::clone(&customers); // one clone per run
+///         async move {
+///             println!("{} bills {customers:?}", run.id());
+///             Ok(())
+///         }
 ///     })
 ///     .job(sweep, async |_| Ok(()))
 ///     .build()?;
@@ -200,6 +205,9 @@ impl Schedule {
 impl ScheduleBuilder {
     /// Adds a job. `work` is called for each of its runs, on the current tokio runtime.
     ///
+    /// An `async` closure that captures state fails with "async closure does not implement `Fn`". Instead, write a
+    /// `move` closure that clones the state and returns an `async move` block, as in the example of [`Schedule`].
+    ///
     /// A run has failed if it returns an error, panics, or exceeds its [timeout](Job::timeout).
     ///
     /// The job's record keeps its last five runs, and 160 characters of each error with its sources. The log gets up to
@@ -242,7 +250,8 @@ impl ScheduleBuilder {
 
     /// Sets a callback for failure notifications. It is called when a run has failed with no retry left, has timed out,
     /// or was interrupted and will not be repeated, and when occurrences are missed because they were late or
-    /// overlapped. It is also called for a run that is waiting for another attempt when its job is removed.
+    /// overlapped. It is also called for a run that is waiting for another attempt when its job is removed. It is not
+    /// called for occurrences that you have dropped yourself, by pausing a job or changing its times.
     ///
     /// The leader that records a failure calls the callback once. If that leader crashes at that moment, the
     /// notification is lost, and the failure shows only in [`JobStatus`](super::JobStatus). If the term ends before

@@ -94,6 +94,18 @@ impl Shards {
     /// The backoff is reset when the work runs for 5 s or saves a new checkpoint. If work fails on all members, each
     /// member restarts one of its shards every 2 s as a probe, and restarts the others when a probe succeeds.
     ///
+    /// To share state, such as a database pool, clone it in a `move` closure. An `async` closure can't capture it.
+    ///
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use dynamo_elector::{Error, WorkResult, shards::{Shard, Shards}};
+    /// # struct Pool;
+    /// # async fn consume(_: Shard, _: Arc<Pool>) -> WorkResult { Ok(()) }
+    /// # async fn serve(shards: Shards, pool: Arc<Pool>) -> Result<(), Error> {
+    /// shards.run(move |shard| consume(shard, Arc::clone(&pool))).await
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// - [`ErrorKind::InvalidInput`] if the group has another count, or outside of a tokio runtime.
