@@ -13,7 +13,7 @@ type Rows = &'static [(&'static str, Figure)];
 const TABLES: [(&str, Rows); 6] = [
     ("contention", CONTENTION),
     ("loops: fewest, mean, most turns; lock in use; price of a turn", LOOPS),
-    ("overload, at a round trip of 50 ms: turns served of those possible; price of a turn", OVERLOAD),
+    ("overload, at a round trip of 50 ms: turns served in 7 s; price of a turn", OVERLOAD),
     ("waiting", WAITING),
     ("faults", FAULTS),
     ("many locks", MANY),
@@ -147,7 +147,7 @@ fn under_load(client: &Client, clients: usize, times_capacity: f64) -> Option<St
     let found =
         client.overload.as_ref()?.iter().find(|it| (it.clients, it.times_capacity) == (clients, times_capacity))?;
     let price = found.microdollars_per_turn.map(|price| format!("; {price:.1} µ$")).unwrap_or_default();
-    Some(format!("{} of {}{price}", found.served, found.possible))
+    Some(format!("{}{price}", found.served))
 }
 
 fn held(client: &Client, locks: usize) -> Option<&Round> {
