@@ -21,6 +21,7 @@ mod write;
 mod transport {
     pub(super) mod attempts;
     pub(super) mod credentials;
+    pub(super) mod failing_connections;
     pub(super) mod host;
     pub(super) mod operation;
     pub(super) mod permits;

@@ -17,6 +17,7 @@ mod open_turns;
 mod optimistic_claims;
 mod poll_schedule;
 mod queue;
+mod reconnects;
 mod renewal_schedule;
 mod resends;
 mod sockets;
@@ -40,6 +41,7 @@ pub(crate) use poll_schedule::{MOST_PAUSE, all_poll_within};
 pub(crate) use queue::OVERLOADED_AFTER;
 pub(crate) use queue::Ticket;
 pub(super) use queue::{Queue, Tickets};
+pub(crate) use reconnects::ReconnectBudget;
 #[allow(unused_imports, reason = "the simulator measures delays itself")]
 pub(crate) use resends::RecentLatencies;
 pub(crate) use resends::ResendSchedule;

@@ -38,6 +38,25 @@ fn failure_is_told_if_the_response_is_lost_and_the_term_ends() {
     assert_eq!((cron.code(), place.lines("told").len()), (0, 1));
 }
 
+/// DynamoDB returns the record with each refused condition, and this job's name contains the error code `ExpiredToken`.
+#[test]
+#[ignore = "long: the gate runs it"]
+fn job_named_like_an_error_code_survives_twenty_handoffs() {
+    let remote = Remote::start();
+    let place = &remote.place;
+    place.write("crontab", "#: name=deleteExpiredTokens\n@every 1s echo $ELECTION_FENCING_TOKEN >> ran");
+    let start_replica = |id| Running::start(remote.command(&["cron", "--name", "e", "crontab", "--id", id]));
+    let _replicas = [start_replica("web-1"), start_replica("web-2")];
+
+    for fencing_token in 1..=21 {
+        let has_run_in_term = || place.lines("ran").iter().any(|line| line.parse::<u64>().unwrap() >= fencing_token);
+        wait_until(&format!("a run in term {fencing_token}"), has_run_in_term);
+        if fencing_token <= 20 {
+            place.run("hand-off e").ok();
+        }
+    }
+}
+
 #[test]
 fn run_that_ends_during_an_outage_keeps_its_result() {
     for (code, state, told) in [(0, "succeeded", vec![]), (7, "failed", vec!["failed|j|web-1|7|1|exit code 7|"])] {

@@ -5,6 +5,7 @@
 //! connection, because the old connections may be dead.
 //!
 //! Refusals, throttling and failed connections cause no resend. The SDK's own retries handle them within an attempt.
+//! If all those retries fail, later requests may get a new pool of connections.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,8 +19,11 @@ use tokio::time::{sleep_until, timeout, timeout_at};
 use super::operation::Op;
 use super::permits::{Permit, Permits};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::{Moment, ResendSchedule, SocketLimits, Urgency};
+use crate::protocol::{Moment, ReconnectBudget, ResendSchedule, SocketLimits, Urgency};
 use crate::timing::Timing;
+
+/// A pool whose connections fail is replaced at most once in this time, because in an outage a new pool fails too.
+const FAILING_POOL_SPACING: Duration = Duration::from_secs(20);
 
 /// How long one client waits for responses.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +59,7 @@ pub(in crate::store) struct Attempts {
     current: Mutex<CurrentClient>,
     /// `None` if the user provides the connections, which are then never replaced.
     reconnect: Option<Connect>,
+    failing_pools: Mutex<ReconnectBudget>,
     timeouts: RequestTimeouts,
     table: String,
     /// Requests for held leases have their own permits, so that other requests cannot delay them.
@@ -72,6 +77,7 @@ impl Attempts {
         Self {
             current: Mutex::new(CurrentClient { client, generation: 0 }),
             reconnect,
+            failing_pools: Mutex::new(ReconnectBudget::new(1, FAILING_POOL_SPACING)),
             timeouts,
             table: table.to_owned(),
             lease_permits: Permits::new(SocketLimits::LEASES, timeouts.resend),
@@ -91,16 +97,26 @@ impl Attempts {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the client for a resend. An attempt in the pool of `overdue_generation` got no response, so all
-    /// connections of that pool may be dead. If that pool is still the current pool, it is replaced for all requests.
-    fn client_for_resend(&self, overdue_generation: u64) -> CurrentClient {
+    /// Replaces the pool of `suspect_generation` for all requests, unless it has been replaced already. Returns the current
+    /// client.
+    fn replace_pool(&self, suspect_generation: u64) -> CurrentClient {
         let mut current = self.current();
-        if current.generation == overdue_generation
+        if current.generation == suspect_generation
             && let Some(reconnect) = &self.reconnect
         {
-            *current = CurrentClient { client: reconnect(), generation: overdue_generation + 1 };
+            *current = CurrentClient { client: reconnect(), generation: suspect_generation + 1 };
         }
         current.clone()
+    }
+
+    /// Handles an attempt whose retries have all failed. The pool may have more failing connections than retries can
+    /// close before a lease ends.
+    fn on_unavailable(&self, generation: u64) {
+        let now = self.lease_permits.now();
+        let may_replace = self.failing_pools.lock().unwrap_or_else(PoisonError::into_inner).try_spend(now);
+        if may_replace {
+            self.replace_pool(generation);
+        }
     }
 
     /// Asks for the permit of a first attempt, which may have to [wait](Permit::granted).
@@ -149,12 +165,16 @@ impl Attempts {
         let mut first_attempt = start_attempt(permit, client);
         let overdue_at = permits.instant(schedule.due().min(deadline));
         if let Ok(result) = timeout_at(overdue_at, &mut first_attempt).await {
+            if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable) {
+                self.on_unavailable(generation);
+            }
             return result;
         }
 
         let start_resend = || {
             let permit = request_resend_permit()?;
-            let current = self.client_for_resend(generation);
+            // An attempt got no response, so all connections of its pool may be dead.
+            let current = self.replace_pool(generation);
             generation = current.generation;
             Some(start_attempt(permit, current.client))
         };

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use aws_sdk_dynamodb::config::http::HttpResponse;
 use aws_sdk_dynamodb::config::interceptors::{
     AfterDeserializationInterceptorContextRef, BeforeDeserializationInterceptorContextMut,
     BeforeTransmitInterceptorContextRef,
@@ -19,6 +20,7 @@ use aws_smithy_types::config_bag::{Storable, StoreReplace};
 use http_body_util::Limited;
 
 use super::credentials::CredentialsCache;
+use super::failing_connections::FailingConnections;
 use super::host::Host;
 use super::operation::Op;
 use crate::error::{BoxError, Error, ErrorKind};
@@ -68,10 +70,12 @@ impl ReportsCapacity {
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 /// An SDK interceptor that limits the size of responses, and rejects successful responses that are not from DynamoDB.
-/// It also reports refused credentials to their cache, and the server's name and time to [`Host`].
+/// It also reports refused credentials to their cache, other failures to [`FailingConnections`], and the server's name and
+/// time to [`Host`].
 #[derive(Debug)]
 pub(super) struct ResponseCheck {
     pub(super) credentials: Option<CredentialsCache>,
+    pub(super) connections: FailingConnections,
     pub(in crate::store) host: Host,
 }
 
@@ -134,23 +138,27 @@ impl Intercept for ResponseCheck {
         &self,
         context: &AfterDeserializationInterceptorContextRef<'_>,
         components: &RuntimeComponents,
-        _: &mut ConfigBag,
+        state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        let body = || context.response().body().bytes();
+        let response = context.response();
+        let is_success = context.output_or_error().is_ok();
+        if is_success && response.body().bytes().is_some_and(is_dynamodb_output) {
+            return Ok(());
+        }
 
-        match (context.output_or_error(), &self.credentials) {
-            (Ok(_), _) if !body().is_some_and(is_dynamodb_output) => {
-                return Err("a successful HTTP response without a DynamoDB result".into());
-            }
-            (Err(_), Some(credentials)) if body().is_some_and(|body| has_code(body, &REFUSED_CREDENTIALS)) => {
-                credentials.on_refusal(components)?;
-            }
-            (Err(_), Some(credentials)) if body().is_some_and(|body| has_code(body, &WRONG_SIGNATURE)) => {
-                // The cause may also be a wrong clock. So the request keeps its own error, which mentions the clock,
-                // even if the provider has no other credentials.
-                let _ = credentials.on_refusal(components);
-            }
-            _ => {}
+        self.connections.on_failure(response.status().as_u16(), state);
+        if is_success {
+            return Err("a successful HTTP response without a DynamoDB result".into());
+        }
+
+        let Some(credentials) = &self.credentials else { return Ok(()) };
+        let Some(code) = error_code(response) else { return Ok(()) };
+        if REFUSED_CREDENTIALS.contains(&code.as_str()) {
+            credentials.on_refusal(components)?;
+        } else if WRONG_SIGNATURE.contains(&code.as_str()) {
+            // The cause may also be a wrong clock. So the request keeps its own error, which mentions the clock, even if
+            // the provider has no other credentials.
+            let _ = credentials.on_refusal(components);
         }
         Ok(())
     }
@@ -196,20 +204,72 @@ fn has_known_member(object: &[u8]) -> bool {
 }
 
 /// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
-const REFUSED_CREDENTIALS: [&str; 3] = ["ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
+const REFUSED_CREDENTIALS: [&str; 4] =
+    ["ExpiredTokenException", "ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
 
 /// The error codes for a wrong signature. The cause is a wrong clock, or a secret that was read during its rotation.
 const WRONG_SIGNATURE: [&str; 2] = ["InvalidSignatureException", "SignatureDoesNotMatch"];
 
-/// Whether an error has one of these codes. A false match only causes an extra request to the credentials provider.
-fn has_code(body: &[u8], codes: &[&str]) -> bool {
-    let body = String::from_utf8_lossy(body);
-    codes.iter().any(|code| body.contains(code))
+/// The code of an error, such as `ExpiredTokenException`, from where the SDK reads it too.
+///
+/// The rest of the body must not count: a refused condition returns the record, with users' names and data.
+fn error_code(response: &HttpResponse) -> Option<String> {
+    let qualified_code = match response.headers().get("x-amzn-errortype") {
+        Some(header) => header.to_owned(),
+        None => code_member(response.body().bytes()?)?,
+    };
+
+    // A qualified code has the form `namespace#Code:url`, where both the namespace and the URL may be missing.
+    let without_url = qualified_code.split(':').next()?;
+    without_url.rsplit('#').next().map(str::to_owned)
+}
+
+/// The text of the top-level member `__type` or `code` of a JSON object.
+fn code_member(object: &[u8]) -> Option<String> {
+    let mut json_tokens = json_token_iter(object).skip(1);
+    while let Some(Ok(Token::ObjectKey { key, .. })) = json_tokens.next() {
+        if matches!(key.as_escaped_str(), "__type" | "code") {
+            let Some(Ok(Token::ValueString { value, .. })) = json_tokens.next() else { return None };
+            return Some(value.to_unescaped().ok()?.into_owned());
+        }
+        skip_value(&mut json_tokens).ok()?;
+    }
+    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn code_in(body: &str, header: Option<&'static str>) -> Option<String> {
+        let mut response = HttpResponse::new(400.try_into().unwrap(), SdkBody::from(body));
+        if let Some(header) = header {
+            response.headers_mut().insert("x-amzn-errortype", header);
+        }
+        error_code(&response)
+    }
+
+    #[test]
+    fn error_code_is_found_in_each_form() {
+        for (body, header) in [
+            (r#"{"__type":"com.amazon.coral.service#ExpiredTokenException","message":"x"}"#, None),
+            (r#"{"message":"x","__type":"ExpiredTokenException"}"#, None),
+            (r#"{"code":"ExpiredTokenException"}"#, None),
+            ("", Some("ExpiredTokenException:http://internal.amazon.com/coral/#x")),
+        ] {
+            assert_eq!(code_in(body, header).as_deref(), Some("ExpiredTokenException"), "{body}, {header:?}");
+        }
+    }
+
+    #[test]
+    fn record_in_an_error_is_no_error_code() {
+        let item = r#""Item":{"__type":{"S":"ExpiredToken"},"code":{"S":"ExpiredToken"}}"#;
+        let refusal = format!(r#"{{{item},"__type":"x#ConditionalCheckFailedException"}}"#);
+
+        assert_eq!(code_in(&refusal, None).as_deref(), Some("ConditionalCheckFailedException"));
+        assert_eq!(code_in(&format!("{{{item}}}"), None), None);
+        assert_eq!(code_in("<html>ExpiredToken</html>", None), None);
+    }
 
     #[test]
     fn error_pages_are_not_accepted_as_responses() {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_sdk_dynamodb::config::retry::{RetryConfig, RetryPartition};
+use aws_sdk_dynamodb::config::retry::{ReconnectMode, RetryConfig, RetryPartition};
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::config::{Builder, RuntimeComponents, SharedInterceptor, StalledStreamProtectionConfig};
 use aws_sdk_dynamodb::{Client, Config};
@@ -12,6 +12,7 @@ use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_http_client::{ConnectorBuilder, tls};
 
 use super::credentials::CredentialsCache;
+use super::failing_connections::FailingConnections;
 use super::host::Host;
 use super::response_check::ResponseCheck;
 use super::sdk_errors::NotAppliedCheck;
@@ -56,7 +57,9 @@ pub(crate) fn sdk_config(
     let retries = RetryConfig::standard()
         .with_max_attempts(MAX_ATTEMPTS)
         .with_initial_backoff(resend_timeout / 10)
-        .with_max_backoff(resend_timeout / 2);
+        .with_max_backoff(resend_timeout / 2)
+        // `FailingConnections` decides which connections are closed.
+        .with_reconnect_mode(ReconnectMode::ReuseAllConnections);
 
     let mut config = config
         .to_builder()
@@ -72,8 +75,9 @@ pub(crate) fn sdk_config(
         config.set_identity_cache(credentials.clone());
     }
 
+    let connections = FailingConnections::new(resend_timeout);
     // The interceptors are permanent, which saves the SDK from checking at each step whether they are disabled.
-    config.push_interceptor(SharedInterceptor::permanent(ResponseCheck { credentials, host }));
+    config.push_interceptor(SharedInterceptor::permanent(ResponseCheck { credentials, connections, host }));
     config.push_interceptor(SharedInterceptor::permanent(NotAppliedCheck));
     config
 }

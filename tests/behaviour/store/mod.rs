@@ -10,3 +10,4 @@ mod retried_writes;
 mod table_checks;
 pub(crate) mod tables;
 mod throttling;
+mod user_text;

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 pub use http::{Request, Response, certificate};
 pub use log::{Call, Log};
-pub use network::{Distance, Faults, Resets};
+pub use network::{Distance, Errors, Faults, Resets};
 use network::{Handler, Network};
 
 /// One port of a store. Dropping it closes the port, and the store ends with its last port.
@@ -98,6 +98,11 @@ impl Server {
     /// From now on no request gets a response.
     pub fn hang(&self) {
         self.set_faults(Faults { cut: true, ..Faults::default() });
+    }
+
+    /// How many connections this port has accepted so far.
+    pub fn accepted_connections(&self) -> usize {
+        self.network.accepted_connections.load(Ordering::Relaxed)
     }
 
     /// The requests to all ports of the store.

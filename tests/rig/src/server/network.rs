@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -42,11 +43,22 @@ pub struct Faults {
     pub dead_before: u64,
     /// Connections that were opened before this time of [`now`] are closed.
     pub closed_before: u64,
+    /// Connections that were opened before a time of [`now`] get an error for each request, which is not applied.
+    pub errors: Option<Errors>,
     pub resets: Resets,
     pub request_delay: Duration,
     pub response_delay: Duration,
     /// Requests and responses move by 100 bytes in 10 ms.
     pub trickles: bool,
+}
+
+/// The error that a failing connection gives to each request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Errors {
+    /// `u64::MAX` makes all connections fail.
+    pub opened_before: u64,
+    pub status: u16,
+    pub code: &'static str,
 }
 
 /// When connections are reset.
@@ -70,6 +82,7 @@ pub(super) struct Network {
     handler: Handler,
     log: Log,
     faults: watch::Sender<Faults>,
+    pub(super) accepted_connections: AtomicUsize,
 }
 
 /// Why a request got no response.
@@ -93,7 +106,14 @@ impl Faults {
 
 impl Network {
     pub(super) fn new(client: usize, distance: Distance, handler: Handler, log: Log) -> Self {
-        Self { client, distance, handler, log, faults: watch::Sender::default() }
+        Self {
+            client,
+            distance,
+            handler,
+            log,
+            faults: watch::Sender::default(),
+            accepted_connections: AtomicUsize::new(0),
+        }
     }
 
     pub(super) fn set_faults(&self, faults: Faults) {
@@ -108,6 +128,7 @@ impl Network {
         loop {
             // A client may disconnect before it is accepted.
             let Ok((mut stream, _)) = listener.accept().await else { continue };
+            self.accepted_connections.fetch_add(1, Ordering::Relaxed);
             let (network, opened) = (Arc::clone(&self), now());
             tokio::spawn(async move {
                 let end = tokio::select! { biased;
@@ -210,7 +231,12 @@ impl Network {
         }
         let pieces = if faults.trickles { u32::try_from(request.size / TRICKLE.0).unwrap() } else { 0 };
         sleep(one_way + faults.request_delay + TRICKLE.1 * pieces).await;
-        let response = (self.handler)(request).await;
+        let response = match faults.errors {
+            Some(Errors { opened_before, status, code }) if opened < opened_before => {
+                Response::new(status, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}"}}"#))
+            }
+            Some(_) | None => (self.handler)(request).await,
+        };
         self.log.served(call, response.status, &response.body, now());
 
         let faults = self.faults();

@@ -1,0 +1,84 @@
+//! A connection that gets only errors is replaced, whatever the SDK's behaviour version is. Throttling replaces none.
+
+use std::time::Duration;
+
+use aws_sdk_dynamodb::Client;
+use aws_sdk_dynamodb::config::BehaviorVersion;
+use dynamo_elector::{Elector, LockClient, Timing};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::sdk::{config, permanent};
+use dynamo_elector_rig::server::{Errors, Faults, Server};
+use futures::future::join_all;
+
+/// Before and after the SDK changed its default from replacing failed connections to reusing them.
+#[allow(deprecated, reason = "users may still choose an older version")]
+fn behaviour_versions() -> [BehaviorVersion; 2] {
+    [BehaviorVersion::v2025_08_07(), BehaviorVersion::latest()]
+}
+
+async fn client(server: &Server, version: BehaviorVersion, timing: Timing) -> LockClient {
+    let sdk = Client::from_conf(config(&server.url(), permanent()).behavior_version(version).build());
+    LockClient::builder(&sdk, "locks").create_table().timing(timing).build().await.unwrap()
+}
+
+fn fail_connections(server: &Server, opened_before: u64, status: u16, code: &'static str) {
+    server.set_faults(Faults { errors: Some(Errors { opened_before, status, code }), ..Faults::default() });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn term_goes_on_after_one_error_on_a_new_connection() {
+    let errors = [(500, "InternalServerError"), (503, "ServiceUnavailable")];
+    let cases = behaviour_versions().into_iter().flat_map(|version| errors.map(|error| (version, error)));
+
+    join_all(cases.map(async |(version, (status, code))| {
+        let server = Server::start();
+        let locks = client(&server, version, Timing::default()).await;
+        let elector = Elector::builder(&locks, "e").cancel_on_first_miss(true).build().unwrap();
+        let leadership = elector.campaign().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        let open_connections = server.accepted_connections();
+        let failure_began = now();
+        fail_connections(&server, failure_began, status, code);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        let heartbeats = server.calls_since(failure_began).into_iter().filter(|call| call.is_write());
+        let errors = heartbeats.filter(|call| call.served.is_some() && !call.applied).count();
+        assert_eq!(leadership.end_reason(), None, "{version:?}, {status}");
+        assert!((1..=open_connections).contains(&errors), "{version:?}, {status}: {errors} errors");
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_failing_idle_connections_are_replaced_together() {
+    let server = Server::start();
+    let locks = client(&server, BehaviorVersion::latest(), Timing::default()).await;
+    // The delay makes the reads overlap, so that each opens a connection.
+    server.set_faults(Faults { response_delay: Duration::from_millis(300), ..Faults::default() });
+    join_all((0..60).map(|number| locks.get(format!("lock-{number}")))).await;
+    assert!(server.accepted_connections() > 20, "{} connections", server.accepted_connections());
+
+    fail_connections(&server, now(), 500, "InternalServerError");
+    let first_read = locks.get("job").await;
+    let second_read = locks.get("job").await;
+
+    assert!(second_read.is_ok(), "{first_read:?}, and then {second_read:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throttling_opens_no_connection() {
+    for version in behaviour_versions() {
+        let server = Server::start();
+        let locks = client(&server, version, Timing::default()).await;
+        locks.get("job").await.unwrap();
+        let connections_before = server.accepted_connections();
+
+        fail_connections(&server, u64::MAX, 400, "ProvisionedThroughputExceededException");
+        for _ in 0..3 {
+            locks.get("job").await.unwrap_err();
+        }
+
+        assert_eq!(server.accepted_connections(), connections_before, "{version:?}");
+    }
+}
