@@ -16,6 +16,7 @@ mod control;
 // The other types of the elector, and its internals.
 mod early_drop;
 mod elector_set;
+mod facts;
 mod fitness;
 #[cfg(test)]
 mod fuzz;

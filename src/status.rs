@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Clock;
-use crate::error::ErrorKind;
+use crate::error::{Error, ErrorKind};
 use crate::lease::LeaseState;
 use crate::protocol::{EndReason, Instruction, Moment, ReleaseOutcome, Truncated};
 pub use role::{Role, StopReason};
@@ -65,6 +65,12 @@ pub struct StoreError {
     pub message: String,
 }
 
+impl StoreError {
+    pub(crate) fn of(error: &Error) -> Self {
+        Self { kind: error.kind(), message: error.to_string() }
+    }
+}
+
 /// A snapshot of an election, from a [`StatusWatch`](crate::StatusWatch). Its fields never change.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -79,7 +85,8 @@ pub struct Status {
     pub last_end: Option<EndReason>,
     /// The result of its last release.
     pub last_release: Option<ReleaseOutcome>,
-    /// The current error of the store. `None` while it responds and the record is usable.
+    /// The current error of the store. `None` while it responds and the record is usable. A successful read does not
+    /// clear the error of a write.
     pub last_error: Option<StoreError>,
     #[doc(hidden)]
     #[deprecated(note = "use `last_error`")]
@@ -103,6 +110,9 @@ pub struct Status {
     pub(crate) clock: Clock,
     /// The lease of this process, from its election until its release is over.
     pub(crate) term: Option<Arc<LeaseState>>,
+    /// [`is_leader`](Self::is_leader) as the keeper has last reported it. That method reads the clock instead, but only an
+    /// event can wake watchers.
+    pub(crate) was_leader: bool,
 }
 
 impl Status {
@@ -125,7 +135,44 @@ impl Status {
             leader_until: None,
             clock,
             term: None,
+            was_leader: false,
         }
+    }
+
+    /// Whether a watcher can read a value that differs from `before`. Durations don't count, because they change all the
+    /// time.
+    pub(crate) fn differs_from(&self, before: &Self) -> bool {
+        // The pattern lists every field, so that a new field can't be forgotten here.
+        #[allow(deprecated, reason = "a former field is kept equal")]
+        let Self {
+            role,
+            epoch,
+            leader,
+            last_end,
+            last_release,
+            last_error,
+            is_paused,
+            election_pause,
+            was_leader,
+            trouble: _,
+            change: _,
+            since: _,
+            contact: _,
+            leader_since: _,
+            leader_until: _,
+            clock: _,
+            term: _,
+        } = before;
+
+        self.role != *role
+            || self.epoch != *epoch
+            || self.leader != *leader
+            || self.last_end != *last_end
+            || self.last_release != *last_release
+            || self.last_error != *last_error
+            || self.is_paused != *is_paused
+            || self.election_pause != *election_pause
+            || self.was_leader != *was_leader
     }
 
     /// Whether this process leads *now*.
@@ -150,7 +197,8 @@ impl Status {
 
     /// The leader, if it is another process. Use it to forward requests that only the leader serves.
     ///
-    /// It is `None` while this process still drains its own term, so that no redirect returns to it.
+    /// It is `None` while this process drains its own term, and while the record still shows that term, so that no
+    /// redirect returns to this process.
     ///
     /// A restarted process may find itself here: its data from before the crash stays in the record until that lease
     /// expires. If that matters, compare [`advertised_text`](LeaderInfo::advertised_text) with your own address.

@@ -24,7 +24,7 @@ use crate::store::Op;
 use crate::wake::Completion;
 pub(crate) use catalog::MetricSource;
 use catalog::Route;
-pub(crate) use event::{ElectionLabels, Event, LockEvent, Name};
+pub(crate) use event::{CandidateGauges, ElectionLabels, Event, LockEvent, Name};
 #[cfg(feature = "schedule")]
 pub(crate) use event::{JobEvent, JobGauges};
 #[cfg(feature = "shards")]

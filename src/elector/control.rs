@@ -63,7 +63,7 @@ impl Elector {
         // Both conditions are read under the channel's lock, so that the later of two concurrent calls sees both
         // changes.
         self.inner.is_candidacy_paused.send_modify(|is_paused| {
-            *is_paused = publisher.latest().is_paused || publisher.unfit_reason().is_some();
+            *is_paused = publisher.latest().is_paused || publisher.is_unfit();
         });
     }
 
@@ -107,7 +107,7 @@ impl Elector {
         let _ = self.inner.is_serving.subscribe().wait_for(|is_serving| !is_serving).await;
 
         self.inner.publisher.publish_stop(StopReason::ShutDown);
-        self.inner.listener.join(self.inner.settings.drain_timeout).await;
+        self.inner.listener.join(self.inner.settings.drain_timeout, &self.inner.locks).await;
         self.inner.locks.recorded().await;
     }
 

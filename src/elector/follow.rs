@@ -97,10 +97,11 @@ impl Elector {
     /// The latest transition, which is the present state, and then every further one, as
     /// [`transitions`](Self::transitions). None is left out or repeated in between.
     ///
-    /// So on a leader the stream always begins with [`Elected`](crate::Transition::Elected), and on a follower with
-    /// [`LeaderChanged`](crate::Transition::LeaderChanged). A stopped elector yields only
-    /// [`Stopped`](crate::Transition::Stopped). If the elector knows nothing yet, or does not campaign, the stream
-    /// begins with the next transition.
+    /// So on a leader the stream begins with [`Elected`](crate::Transition::Elected), and on a follower with
+    /// [`LeaderChanged`](crate::Transition::LeaderChanged). After a term of this process, it begins with
+    /// [`Demoted`](crate::Transition::Demoted) or [`Released`](crate::Transition::Released), until the process has seen
+    /// another leader. A stopped elector yields only [`Stopped`](crate::Transition::Stopped). If the elector knows nothing
+    /// yet, the stream begins with the next transition.
     pub fn transitions_from_latest(&self) -> Transitions {
         let (latest, reader) = self.inner.publisher.transitions_from_latest();
         Transitions::from_latest(latest, reader)

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::Elector;
-use crate::error::ErrorKind;
 use crate::fence::Fence;
 use crate::protocol::MOST_PAUSE;
 use crate::status::{Role, Status, StopReason};
@@ -66,6 +65,7 @@ impl Elector {
     /// the limit stays valid for at least one more operation timeout, minus the latency of the last response.
     ///
     /// It is also not ready once its writes have been failing for that long, even if DynamoDB responds to its reads.
+    /// A paused elector then tests its writes every ten poll periods, so that it notices a repair.
     ///
     /// An elector with a schedule is not ready while access to the records of that schedule is denied.
     ///
@@ -141,23 +141,10 @@ impl Elector {
             problems.push(Fence::LOST.to_owned());
         }
 
-        // Failed writes don't count while the elector is paused, because it then sends no claim that could show a
-        // recovery.
-        let writes_keep_failing =
-            !status.is_paused && publisher.writes_failing_for().is_some_and(|time| time > time_limit);
-        if let Some(error) = &status.last_error {
-            // Most transient errors pass by themselves, but missing credentials may need a fix.
-            let needs_action = !error.kind.is_transient() || error.kind == ErrorKind::Credentials;
-            if needs_action || writes_keep_failing {
-                problems.push(error.message.clone());
+        for message in publisher.readiness_problems(time_limit) {
+            if !problems.contains(&message) {
+                problems.push(message);
             }
-        }
-
-        // The reason why this process is unfit is usually `last_error`, but a later error may have replaced it there.
-        if let Some(reason) = publisher.unfit_reason()
-            && !problems.contains(&reason)
-        {
-            problems.push(reason);
         }
     }
 }

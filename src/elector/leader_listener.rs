@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::service::LeaderCallback;
 use super::status_publisher::StatusPublisher;
 use super::status_watch::StatusWatch;
+use crate::lock::LockClient;
 use crate::work::{self, Outcome};
 
 /// Holds the user's `on_leader_changed` callback until the first campaign, and from then on the task that calls it.
@@ -28,6 +29,7 @@ enum State {
 #[derive(Clone)]
 struct Task {
     handle: AbortHandle,
+    runtime: Handle,
     /// Fires when the task has returned or was dropped.
     ended: CancellationToken,
 }
@@ -62,12 +64,12 @@ impl LeaderListener {
             listen(status_watch, callback, report_failure).await;
             drop(signal_end_on_drop);
         });
-        *state = State::Started(Task { handle: task.abort_handle(), ended });
+        *state = State::Started(Task { handle: task.abort_handle(), runtime, ended });
     }
 
     /// Waits for the task, which ends by itself after the last status. Aborts the task if it takes longer than
-    /// `timeout`.
-    pub(super) async fn join(&self, timeout: Duration) {
+    /// `timeout`. The caller needs no tokio runtime.
+    pub(super) async fn join(&self, timeout: Duration, locks: &LockClient) {
         let Some(task) = self.close() else { return };
 
         // A callback that shuts its elector down would wait for itself.
@@ -75,9 +77,16 @@ impl LeaderListener {
             return;
         }
 
-        let has_timed_out = tokio::time::timeout(timeout, task.ended.cancelled()).await.is_err();
-        if has_timed_out {
-            task.handle.abort();
+        let timed_out = async {
+            let has_keeper_ended = locks.pause(timeout).await.is_err();
+            if has_keeper_ended {
+                // This fails only if the task's runtime is gone or has no timer, and then there is no way to wait.
+                let _ = task.runtime.spawn(async move { tokio::time::sleep(timeout).await }).await;
+            }
+        };
+        tokio::select! { biased;
+            () = task.ended.cancelled() => {}
+            () = timed_out => task.handle.abort(),
         }
     }
 

@@ -22,7 +22,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// the status, the leader and its address, and transitions. Cheap to clone; it stops when its last clone is dropped.
 ///
 /// It only reads, with `GetItem`, and needs no permission to write. Like a candidate, it notices a leader's death a
-/// lease after it has seen the last heartbeat, by its own clock.
+/// lease after it has seen the last heartbeat, by its own clock. If a read hangs at that moment, the observer keeps the
+/// leader until the read has failed, which takes up to [`Timing::validity`](crate::Timing::validity).
 ///
 /// # Examples
 ///

@@ -1,22 +1,24 @@
 //! Turns the keeper's events for one election into its status, its transitions and telemetry.
 //!
-//! Each event shows first in the status and the transitions, and then in telemetry.
+//! Each event shows first in the status and the transitions, and then in telemetry. The error, the readiness and the gauges
+//! are not set here: they follow from the [`Facts`].
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::facts::{Facts, Participant, SeenRecord};
 use super::status_watch::{StatusSource, StatusWatch};
 use super::term::TermControl;
 use super::transitions::{Reader, TransitionBuffer};
 use crate::clock::Clock;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::lease::{
-    Acquired, FailedRequest, LeaseEvent, LeaseObserver, LeaseState, PauseDetector, TableState, Watchdog, WriteFailures,
+    Acquired, FailedRequest, LeaseEvent, LeaseObserver, LeaseState, PauseDetector, TableState, Watchdog,
 };
 use crate::lock::LockClient;
-use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome};
+use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome, WriteAccess};
 use crate::status::{LeaderInfo, Role, Status, StopReason, StoreError, Transition};
 use crate::store::{LockRecord, StoredItem};
 use crate::telemetry::{Event, Name, Telemetry, Warnings};
@@ -35,9 +37,7 @@ pub(super) struct StatusPublisher {
     owner: Arc<str>,
     clock: Clock,
     telemetry: Telemetry,
-    /// Whether this publisher belongs to an observer. An observer is no candidate, so the election's metrics leave it
-    /// out.
-    is_observer: bool,
+    participant: Participant,
     table_state: Arc<TableState>,
     pauses: Arc<PauseDetector>,
     /// The data that this process advertises at the start of each of its terms.
@@ -53,28 +53,23 @@ pub(super) struct StatusPublisher {
     /// The transitions of all members of an [`ElectorSet`](crate::ElectorSet) or [`Observer`](crate::Observer).
     merged: Option<MergedBuffer>,
     watchdog: Arc<Watchdog>,
+    /// This lock is held while the status is written, so that the status shows the latest facts.
+    facts: Mutex<Facts>,
     state: Mutex<PublisherState>,
 }
 
-/// The publisher's mutable state that is not part of the [`Status`].
+/// What the publisher remembers for logs and durations, and to recognise its own leases.
 #[derive(Debug, Default)]
 struct PublisherState {
-    /// Whether the elector is campaigning or running terms, so that the keeper keeps following the record.
-    is_following: bool,
-    /// Whether the last claim failed, and no leader has been seen since.
-    has_claim_failed: bool,
-    write_failures: WriteFailures,
-    /// Whether the store denies this process the permission to claim.
-    is_claim_denied: bool,
-    /// Whether the latest request has shown that an operator has paused the election.
-    is_pause_confirmed: bool,
-    /// Why this process can't do the leader's work. `None` unless it is unfit.
-    unfit_reason: Option<String>,
     warnings: Warnings,
     /// The advice that has been logged, so that no advice is logged twice.
     logged_advice: Vec<&'static str>,
     /// The latest term of this process, even if that term is over.
     term: Option<TermControl>,
+    /// The `acquiredAt` of that term.
+    term_acquired_at: Option<Box<str>>,
+    /// The `acquiredAt` of the latest claim that was taken back.
+    claim_acquired_at: Option<Box<str>>,
     /// Since when this process has known the election to be without a leader.
     no_leader_since: Option<Moment>,
     /// When the latest term ended, which is when its drain began. Cleared when the release is over.
@@ -89,7 +84,7 @@ impl StatusPublisher {
         advertised: Option<Vec<u8>>,
         merged: Option<MergedBuffer>,
     ) -> Self {
-        let mut publisher = Self::new(locks, name, merged);
+        let mut publisher = Self::new(locks, name, Participant::Candidate, merged);
         publisher.candidate_name = Some(candidate_name);
         publisher.advertised = advertised;
 
@@ -104,12 +99,10 @@ impl StatusPublisher {
     }
 
     pub(super) fn for_observer(locks: &LockClient, name: Name, merged: MergedBuffer) -> Self {
-        let mut publisher = Self::new(locks, name, Some(merged));
-        publisher.is_observer = true;
-        publisher
+        Self::new(locks, name, Participant::Observer, Some(merged))
     }
 
-    fn new(locks: &LockClient, name: Name, merged: Option<MergedBuffer>) -> Self {
+    fn new(locks: &LockClient, name: Name, participant: Participant, merged: Option<MergedBuffer>) -> Self {
         let context = locks.context();
         let clock = context.clock;
 
@@ -118,7 +111,7 @@ impl StatusPublisher {
             owner: locks.owner().into(),
             clock,
             telemetry: context.telemetry.clone(),
-            is_observer: false,
+            participant,
             table_state: Arc::clone(&context.table_state),
             pauses: Arc::clone(&context.pauses),
             advertised: None,
@@ -128,6 +121,7 @@ impl StatusPublisher {
             latest_transition: Mutex::default(),
             merged,
             watchdog: Arc::new(Watchdog::new(clock)),
+            facts: Mutex::new(Facts::new(participant)),
             state: Mutex::default(),
         }
     }
@@ -170,39 +164,57 @@ impl StatusPublisher {
         self.telemetry.send(event(Name::clone(&self.name)));
     }
 
-    /// Applies `change` to the status, and wakes the watchers if `change` returns `true`. Returns whether they were
-    /// woken.
-    fn update(&self, change: impl FnOnce(&mut Status) -> bool) -> bool {
-        let should_notify = self.status.write(change);
-        if should_notify {
-            // Wakers are user code, so they run after the write, outside of every lock.
+    /// Applies `change` to the facts and the status, and publishes what follows from the facts. Wakes the watchers if a
+    /// value has changed that they can read, and returns whether it has. The status of a stopped elector never changes.
+    fn update(&self, change: impl FnOnce(&mut Facts, &mut Status)) -> bool {
+        let mut facts = self.facts.lock();
+        let before = facts.report().gauges;
+
+        let mut has_recovered = false;
+        let has_changed = self.status.write(|status| {
+            change(&mut facts, status);
+            let error = facts.report().error();
+            has_recovered = status.last_error.is_some() && error.is_none();
+            status.last_error = error.cloned();
+            status.is_paused = facts.is_paused;
+        });
+
+        let after = facts.report().gauges;
+        if after != before {
+            self.record(|name| Event::Gauges { name, before, after });
+        }
+        drop(facts);
+
+        if has_changed {
+            // Wakers are user code, so they run outside of every lock.
             self.status.notify();
         }
-        should_notify
+        if has_recovered && self.lock_state().warnings.recovered() {
+            self.record(|name| Event::Recovered { name });
+        }
+        has_changed
     }
 
-    /// Applies `change` to the status, and publishes the transition that `transition` makes from the new epoch. Once
-    /// the elector has stopped, does nothing and returns `false`.
-    fn publish(&self, change: impl FnOnce(&mut Status), transition: impl FnOnce(u64) -> Transition) -> bool {
-        let is_published = self.status.write(|status| {
-            change(status);
+    /// Like [`update`](Self::update), and also publishes the transition that `transition` makes from the new epoch.
+    fn publish(
+        &self,
+        change: impl FnOnce(&mut Facts, &mut Status),
+        transition: impl FnOnce(u64) -> Transition,
+    ) -> bool {
+        let is_published = self.update(|facts, status| {
+            change(facts, status);
             status.epoch += 1;
             // The transition is buffered under the status's write lock, so that streams are in the order of the epochs.
             self.buffer_transition(transition(status.epoch));
-            true
         });
-        if !is_published {
-            return false;
-        }
 
-        self.status.notify();
         if let Some(merged) = &self.merged {
             merged.notify();
         }
         if let Some(transitions) = self.transitions.get() {
             transitions.notify();
         }
-        true
+        is_published
     }
 
     /// Adds a transition to the buffers, without waking their readers.
@@ -239,14 +251,12 @@ impl StatusPublisher {
         let new_leader_info =
             Arc::new(LeaderInfo { data: Some(data.clone()), advertised: Some(data), ..LeaderInfo::clone(leader) });
 
-        self.update(|status| {
+        self.update(|_, status| {
             // The term may have ended during the copy.
             let is_same_term = status.leader.as_ref().is_some_and(|leader| leader.fencing_token == fencing_token);
-            if status.role != Role::Leader || !is_same_term {
-                return false;
+            if status.role == Role::Leader && is_same_term {
+                status.leader = Some(new_leader_info);
             }
-            status.leader = Some(new_leader_info);
-            true
         });
     }
 
@@ -276,86 +286,70 @@ impl StatusPublisher {
 
     /// Records that the keeper is about to follow the record, for a campaign or for an observer.
     pub(super) fn on_campaign_start(&self) {
-        self.lock_state().is_following = true;
-        self.update(|status| {
-            if status.role != Role::Idle {
-                return false;
+        self.update(|facts, status| {
+            facts.begin_following();
+            if status.role == Role::Idle {
+                self.set_role(status, Role::Unknown);
             }
-            self.set_role(status, Role::Unknown);
-            true
         });
     }
 
     /// Records that the elector has stopped campaigning. A follower then forgets the leader, because it no longer reads
     /// the record.
     pub(super) fn on_campaigns_end(&self) {
-        self.lock_state().is_following = false;
-        self.set_pause_confirmed(false);
-
-        self.update(|status| {
-            if !is_following_role(status.role) {
-                return false;
+        self.update(|facts, status| {
+            facts.end_following();
+            if is_following_role(status.role) {
+                self.set_role(status, Role::Idle);
+                set_leader(status, None, self.clock.now());
+                *self.latest_transition.lock() = None;
             }
-            self.set_role(status, Role::Idle);
-            set_leader(status, None, self.clock.now());
-            *self.latest_transition.lock() = None;
-            true
         });
     }
 
     /// Publishes that the user has paused or resumed this elector.
     pub(super) fn set_paused(&self, is_paused: bool) {
-        let has_changed = self.update(|status| {
-            let was_paused = status.is_paused;
-            status.is_paused = is_paused;
-            was_paused != is_paused
-        });
+        let has_changed = self.update(|facts, _| facts.is_paused = is_paused);
         if has_changed {
             self.record(|name| Event::Paused { name, paused: is_paused });
         }
     }
 
-    /// For how long all writes of this process have been failing. `None` if they are not failing.
-    pub(super) fn writes_failing_for(&self) -> Option<Duration> {
-        self.lock_state().write_failures.since().map(|since| self.clock.now().since(since))
+    /// The messages of the errors that make this candidate unready. Failing writes do so after `time_limit`.
+    pub(super) fn readiness_problems(&self, time_limit: Duration) -> Vec<String> {
+        let now = self.clock.now();
+        let facts = self.facts.lock();
+        let report = facts.report();
+
+        let lasting_failure = report.failing_writes.filter(|(since, _)| now.since(*since) > time_limit);
+        let errors = report.errors_needing_action().chain(lasting_failure.map(|(_, error)| error));
+        errors.map(|error| error.message.clone()).collect()
     }
 
-    /// Why this process can't do the leader's work. `None` unless it is unfit.
-    pub(super) fn unfit_reason(&self) -> Option<String> {
-        self.lock_state().unfit_reason.clone()
+    /// Whether this process can't do the leader's work.
+    pub(super) fn is_unfit(&self) -> bool {
+        self.facts.lock().unfit.is_some()
     }
 
-    /// Publishes the error that makes this process unfit, or with `None` that it is fit. Returns whether the process
-    /// has changed from fit to unfit, or back.
-    pub(super) fn set_unfit(&self, error: Option<&Error>) -> bool {
-        let previous_reason = std::mem::replace(&mut self.lock_state().unfit_reason, error.map(Error::to_string));
-        let is_claim_denied = self.lock_state().is_claim_denied;
-
-        match (error, &previous_reason) {
-            (Some(error), _) => self.report_error(error, None),
-            // The process is fit again, but still can't lead. So the status keeps its error until claims are allowed
-            // too.
-            (None, Some(_)) if is_claim_denied => {}
-            (None, Some(previous_reason)) => {
-                self.update(|status| clear_error_if(status, |error| error.message == *previous_reason));
-                self.record_recovery();
-            }
-            (None, None) => {}
+    /// Publishes the error that makes this process unfit, or with `None` that it is fit.
+    pub(super) fn set_unfit(&self, error: Option<&Error>) {
+        self.update(|facts, _| facts.unfit = error.map(StoreError::of));
+        if let Some(error) = error {
+            self.record_failure(error, None);
         }
-
-        error.is_some() != previous_reason.is_some()
     }
 
     /// Publishes the last status, whose role is `Stopped`. Only the first call has an effect, so the first reason
     /// stays.
     pub(super) fn publish_stop(&self, reason: StopReason) {
-        let change = |status: &mut Status| {
+        let change = |facts: &mut Facts, status: &mut Status| {
+            facts.stop();
             self.set_role(status, Role::Stopped(reason));
             set_leader(status, None, self.clock.now());
         };
         let is_first_stop = self.publish(change, |epoch| Transition::Stopped { epoch, reason });
 
-        if is_first_stop && !self.is_observer {
+        if is_first_stop && self.participant == Participant::Candidate {
             self.record(|name| Event::Stopped { name });
         }
     }
@@ -364,12 +358,6 @@ impl StatusPublisher {
 /// Whether a process in this role learns of the leader by reading the record.
 fn is_following_role(role: Role) -> bool {
     matches!(role, Role::Unknown | Role::Follower)
-}
-
-/// Clears the status's error if `predicate` accepts it. Returns whether an error was cleared.
-fn clear_error_if(status: &mut Status, predicate: impl FnOnce(&StoreError) -> bool) -> bool {
-    let cleared = status.last_error.take_if(|error| predicate(error));
-    cleared.is_some()
 }
 
 /// Sets the leader. If its term is new to this process, `now` becomes the time at which that term was first seen.
@@ -393,8 +381,9 @@ impl std::fmt::Debug for StatusPublisher {
 
 impl Drop for StatusPublisher {
     fn drop(&mut self) {
+        self.update(|facts, _| facts.stop());
         self.status.close();
-        if !self.is_observer {
+        if self.participant == Participant::Candidate {
             self.record(|name| Event::Gone { name });
         }
     }
@@ -406,21 +395,13 @@ const MAX_LOGGED_CHARS: usize = 200;
 impl LeaseObserver for StatusPublisher {
     /// Runs on the keeper's thread, so nothing here may block (R10).
     fn on_event(&self, event: LeaseEvent<'_>) {
-        // `Ending` must not wait for a lock (R10). `Renewed` adds nothing, because the response to its write came
-        // before.
-        if !matches!(event, LeaseEvent::Ending { .. } | LeaseEvent::Renewed { .. }) {
-            self.lock_state().write_failures.note(&event, || self.clock.now());
-        }
-
         match event {
             // Requests to the store.
-            LeaseEvent::StoreResponded { has_written } => {
-                self.record_watchdog_age();
-                self.on_store_response(has_written);
-            }
+            LeaseEvent::StoreResponded { .. } => self.on_store_response(&event),
             LeaseEvent::Failed { error, request } => {
                 self.record_watchdog_age();
-                self.on_request_failed(error, request);
+                self.note(&event);
+                self.record_failure(error, Some(request));
             }
             LeaseEvent::ForcedRead => self.record(|name| Event::ForcedRead { name }),
             LeaseEvent::Ambiguous { resolved } => self.record(|name| Event::Ambiguous { name, resolved }),
@@ -428,24 +409,20 @@ impl LeaseObserver for StatusPublisher {
             // The record, as a follower reads it.
             LeaseEvent::Observed { found, outcome, held_until } => self.on_record_observed(found, outcome, held_until),
             LeaseEvent::Expired => self.on_leader_observed(None),
-            LeaseEvent::Obstacle(Some(error)) => self.report_error(error, None),
-            LeaseEvent::Obstacle(None) => {
-                // The election's record is usable. An unfit process keeps its error, which is about another record.
-                let is_fit = self.lock_state().unfit_reason.is_none();
-                self.update(|status| clear_error_if(status, |error| is_fit && is_record_error(error)));
-            }
 
             // Claims.
-            LeaseEvent::MayClaim(denial) => {
-                self.lock_state().is_claim_denied = denial.is_some();
-                if let Some(error) = denial {
-                    self.report_error(error, None);
-                }
+            LeaseEvent::Obstacle(None) | LeaseEvent::MayClaim(None) => self.note(&event),
+            LeaseEvent::Obstacle(Some(error))
+            | LeaseEvent::MayClaim(Some(error))
+            | LeaseEvent::ClaimPrevented(error) => {
+                self.note(&event);
+                self.record_failure(error, None);
             }
             LeaseEvent::Claimed { outcome } => {
-                self.lock_state().has_claim_failed = outcome == "failed";
+                self.note(&event);
                 self.record(|name| Event::Claimed { name, outcome });
             }
+            LeaseEvent::TakingBack { acquired_at } => self.lock_state().claim_acquired_at = Some(acquired_at.into()),
 
             // The history of the election.
             LeaseEvent::TermNotRecorded { error } => {
@@ -468,6 +445,7 @@ impl LeaseObserver for StatusPublisher {
             // write comes first, so that the tasks which the cancellation wakes find the end reason in the status.
             LeaseEvent::Ending { reason } => self.status.write_without_waiting(|status| self.set_ended(status, reason)),
             LeaseEvent::Ended { state, reason } => self.on_term_ended(state, reason),
+            LeaseEvent::ValidityEnded => _ = self.update(|_, status| status.was_leader = false),
             LeaseEvent::Aborting => self.record(|name| Event::Aborting { name }),
             LeaseEvent::Released { outcome } => self.on_released(outcome),
 
@@ -476,86 +454,46 @@ impl LeaseObserver for StatusPublisher {
             LeaseEvent::TaskFailed => {
                 // Only an observer stops here. A candidate's campaign gets an error, and is repeated if the keeper
                 // still runs.
-                if self.is_observer {
+                if self.participant == Participant::Observer {
                     self.publish_stop(StopReason::KeeperFailed);
                 }
             }
         }
     }
+
+    fn write_access(&self) -> WriteAccess {
+        self.facts.lock().write_access()
+    }
 }
 
 impl StatusPublisher {
-    /// Records the time of a response, and clears the status's error if that response shows a recovery.
-    fn on_store_response(&self, has_written: bool) {
+    fn note(&self, event: &LeaseEvent<'_>) {
+        self.update(|facts, _| facts.note(event, || self.clock.now()));
+    }
+
+    fn on_store_response(&self, event: &LeaseEvent<'_>) {
+        self.record_watchdog_age();
+
         let now = self.clock.now();
-
-        if let Some(table_error) = self.table_state.obstacle() {
-            // The store responds, but the table is incompatible. The status shows that error even on a leader.
-            self.update(|status| {
-                status.contact = Some(now);
-                false
-            });
-            self.report_error(&table_error, None);
-            return;
-        }
-
-        // Claims are much rarer than reads. If a successful read cleared the error of a claim, this candidate would
-        // seem able to lead.
-        let cannot_lead = {
-            let mut state = self.lock_state();
-            if has_written {
-                state.is_claim_denied = false;
-            }
-            state.has_claim_failed
-                || state.is_claim_denied
-                || state.unfit_reason.is_some()
-                || state.write_failures.since().is_some()
-        };
-
-        // A response wakes the watchers only if it clears an error.
-        let has_recovered = self.update(|status| {
+        let table_error = self.table_state.obstacle();
+        self.update(|facts, status| {
+            facts.note(event, || now);
+            facts.table_error = table_error.as_ref().map(StoreError::of);
             status.contact = Some(now);
-            clear_error_if(status, |error| !cannot_lead && !is_record_error(error))
         });
-        if has_recovered {
-            self.record_recovery();
+
+        if let Some(error) = &table_error {
+            self.record_failure(error, None);
         }
     }
 
-    fn on_request_failed(&self, error: &Error, request: FailedRequest) {
-        self.set_pause_confirmed(false);
-
-        // The denial is remembered until this process is seen to have the permission. Writes of another leader say
-        // nothing about the permissions of this process.
-        let is_write = matches!(request, FailedRequest::Heartbeat | FailedRequest::ClaimOrRelease);
-        if is_write && error.kind() == ErrorKind::AccessDenied {
-            self.lock_state().is_claim_denied = true;
-        }
-
-        self.report_error(error, Some(request));
-    }
-
-    /// Shows an error in the status and in telemetry. Watchers are woken only if the kind of error has changed.
-    fn report_error(&self, error: &Error, failed_request: Option<FailedRequest>) {
+    /// Counts an error, and logs it at a limited rate.
+    fn record_failure(&self, error: &Error, failed_request: Option<FailedRequest>) {
         let kind = error.kind();
         let why = error.to_string();
-        self.update(|status| {
-            let is_new_kind = status.last_error.as_ref().is_none_or(|last_error| last_error.kind != kind);
-            status.last_error = Some(StoreError { kind, message: why.clone() });
-            is_new_kind
-        });
-
         let is_renewal = failed_request == Some(FailedRequest::Heartbeat);
         let should_warn = self.lock_state().warnings.failed(kind, self.clock.now());
         self.record(|name| Event::Failed { name, kind, why, renewal: is_renewal, first: should_warn });
-    }
-
-    /// Logs the recovery from an error, if a warning about that error was logged.
-    fn record_recovery(&self) {
-        let had_warned = self.lock_state().warnings.recovered();
-        if had_warned {
-            self.record(|name| Event::Recovered { name });
-        }
     }
 
     /// Sends the watchdog's age to telemetry. Called at every response and failed request, because those come
@@ -568,36 +506,43 @@ impl StatusPublisher {
 
     /// Publishes the operator's pause and the leader that a read of the record has shown.
     fn on_record_observed(&self, found: &StoredItem, outcome: ObserveOutcome, held_until: Option<Moment>) {
-        let held_until = held_until.filter(|until| *until > self.clock.now());
-        let is_paused = matches!(found, StoredItem::Record(record) if record.pause().is_some());
-        self.set_pause_confirmed(is_paused);
-
-        if let StoredItem::Record(record) = found {
+        let record = match found {
+            StoredItem::Record(record) => Some(&**record),
+            StoredItem::Absent | StoredItem::Malformed(_) => None,
+        };
+        if let Some(record) = record {
             self.on_pause_observed(record.pause());
             self.warn_of_force_release(record);
-
-            // A change by another process shows that the table accepts writes again. A change by this process does not:
-            // a read also reports its last heartbeat as a change, although that heartbeat came before the failures.
-            let is_by_another_process = record.owner() != &*self.owner || is_paused;
-            if outcome == ObserveOutcome::Changed && is_by_another_process {
-                self.lock_state().write_failures.end();
-            }
         }
-
-        let leader = match found {
-            StoredItem::Record(record) if held_until.is_some() => Some(Arc::new(leader_in(record))),
-            StoredItem::Record(_) | StoredItem::Absent | StoredItem::Malformed(_) => None,
-        };
         if let ObserveOutcome::TokenRegressed { floor, found } = outcome {
             self.record(|name| Event::TokenRegressed { name, floor, found });
         }
 
-        // Each heartbeat of the leader moves `leader_until`, which is not worth waking the watchers for.
-        self.update(|status| {
-            status.leader_until = if is_following_role(status.role) { held_until } else { None };
-            false
+        let record_of_another = record.filter(|record| !self.is_own_lease(record));
+        let other_lease = record_of_another.zip(held_until).filter(|(_, until)| *until > self.clock.now());
+        self.update(|facts, status| {
+            facts.note_record(SeenRecord {
+                is_paused: record.is_some_and(|record| record.pause().is_some()),
+                has_other_leader: other_lease.is_some(),
+                was_written_by_another: outcome == ObserveOutcome::Changed && record_of_another.is_some(),
+            });
+            if is_following_role(status.role) {
+                status.leader_until = other_lease.map(|(_, until)| until);
+            }
         });
-        self.on_leader_observed(leader);
+        self.on_leader_observed(other_lease.map(|(record, _)| Arc::new(leader_in(record))));
+    }
+
+    /// Whether `record` shows a lease of this elector. If the release has failed, the record does so for one more lease,
+    /// although this process no longer leads. The owner's name is no proof, because replicas may share it.
+    fn is_own_lease(&self, record: &LockRecord) -> bool {
+        if record.owner() != &*self.owner || record.candidate_name() != self.candidate_name.as_deref() {
+            return false;
+        }
+        let Some(acquired_at) = record.acquired_at() else { return false };
+
+        let state = self.lock_state();
+        [&state.term_acquired_at, &state.claim_acquired_at].into_iter().flatten().any(|own| **own == *acquired_at)
     }
 
     /// Logs a warning if the term that this process has followed was released by force.
@@ -626,28 +571,10 @@ impl StatusPublisher {
             return;
         }
 
-        self.update(|status| {
-            status.election_pause = pause.cloned().map(Arc::new);
-            true
-        });
+        self.update(|_, status| status.election_pause = pause.cloned().map(Arc::new));
         match pause {
             Some(_) => self.record_instruction("pause", pause),
             None => self.record_instruction("resume", previous_pause.as_deref()),
-        }
-    }
-
-    /// Sets the gauge that keeps alerts quiet during an operator's pause. Unlike the status, the gauge forgets a pause
-    /// when this process stops reading the record, because the operator may have resumed the election since.
-    fn set_pause_confirmed(&self, is_in_record: bool) {
-        let mut state = self.lock_state();
-        let was_confirmed = state.is_pause_confirmed;
-        // The response to a read can arrive after the last campaign, and then no later read would show the resume.
-        let is_confirmed = is_in_record && state.is_following;
-        state.is_pause_confirmed = is_confirmed;
-        drop(state);
-
-        if was_confirmed != is_confirmed && !self.is_observer {
-            self.record(|name| Event::OperatorPause { name, is_confirmed });
         }
     }
 
@@ -671,13 +598,12 @@ impl StatusPublisher {
         }
 
         if leader.is_some() {
-            self.lock_state().has_claim_failed = false;
             self.record_no_leader_time();
         } else {
             self.lock_state().no_leader_since.get_or_insert(self.clock.now());
         }
 
-        let change = |status: &mut Status| {
+        let change = |_: &mut Facts, status: &mut Status| {
             self.set_role(status, Role::Follower);
             set_leader(status, leader.clone(), self.clock.now());
         };
@@ -691,7 +617,7 @@ impl StatusPublisher {
     fn record_no_leader_time(&self) {
         let no_leader_since = self.lock_state().no_leader_since.take();
         if let Some(since) = no_leader_since
-            && !self.is_observer
+            && self.participant == Participant::Candidate
         {
             let time = self.clock.now().since(since);
             self.record(|name| Event::Leaderless { name, time });
@@ -705,11 +631,11 @@ impl StatusPublisher {
         // The term is stored before the status changes, so that a caller who sees this process lead can use or end the
         // term.
         self.lock_state().term = Some(TermControl::new(acquired));
+        self.lock_state().term_acquired_at = Some(acquired.acquired_at.into());
 
         // R15: a paused record can't be claimed, so the election is not paused. This publisher may have missed the
         // resume, if another task of this client has read it.
         self.on_pause_observed(None);
-        self.set_pause_confirmed(false);
         self.record_no_leader_time();
 
         let leader = Arc::new(LeaderInfo {
@@ -721,19 +647,17 @@ impl StatusPublisher {
             fencing_token: Some(fencing_token),
             acquired_at: Some(acquired.acquired_at.to_owned()),
         });
-        let change = |status: &mut Status| {
+        let change = |facts: &mut Facts, status: &mut Status| {
+            facts.begin_term();
             self.set_role(status, Role::Leader);
             status.term = Some(Arc::clone(lease));
-            status.last_error = None;
+            status.was_leader = true;
             status.leader_since = Some(self.clock.now());
             status.leader_until = None;
             status.leader = Some(leader);
         };
         self.publish(change, |epoch| Transition::Elected { epoch, fencing_token });
         self.record(|name| Event::Elected { name, owner: Arc::clone(&self.owner), token: fencing_token });
-
-        self.lock_state().is_claim_denied = false;
-        self.record_recovery();
     }
 
     /// Writes a term's end reason into the status. After a forced end, this process becomes a follower immediately.
@@ -741,6 +665,7 @@ impl StatusPublisher {
     fn set_ended(&self, status: &mut Status, reason: EndReason) {
         status.last_end = Some(reason);
         if reason.is_forced() {
+            status.was_leader = false;
             self.set_role(status, Role::Follower);
             set_leader(status, None, self.clock.now());
         }
@@ -751,7 +676,11 @@ impl StatusPublisher {
             term.drop_kept_lock();
         }
 
-        self.publish(|status| self.set_ended(status, reason), |epoch| Transition::Demoted { epoch, reason });
+        let change = |facts: &mut Facts, status: &mut Status| {
+            facts.end_term(reason);
+            self.set_ended(status, reason);
+        };
+        self.publish(change, |epoch| Transition::Demoted { epoch, reason });
 
         let mut state = self.lock_state();
         state.term_ended_at = Some(self.clock.now());
@@ -769,9 +698,9 @@ impl StatusPublisher {
             );
         }
 
-        let role = if self.lock_state().is_following { Role::Follower } else { Role::Idle };
-        let change = |status: &mut Status| {
-            self.set_role(status, role);
+        let change = |facts: &mut Facts, status: &mut Status| {
+            facts.end_release();
+            self.set_role(status, if facts.is_following() { Role::Follower } else { Role::Idle });
             status.last_release = Some(outcome);
             set_leader(status, None, self.clock.now());
             status.term = None;
@@ -796,11 +725,6 @@ fn leader_in(record: &LockRecord) -> LeaderInfo {
         fencing_token: record.fencing_token(),
         acquired_at: record.acquired_at().map(str::to_owned),
     }
-}
-
-/// Whether an error is about the record and not about the store, so that a response alone does not show a recovery.
-fn is_record_error(error: &StoreError) -> bool {
-    matches!(error.kind, ErrorKind::MalformedRecord | ErrorKind::NewerFormat | ErrorKind::FencingUnavailable)
 }
 
 fn truncate_for_log(text: &str) -> String {

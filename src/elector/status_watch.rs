@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 
 use crate::error::{Error, ErrorKind};
@@ -22,6 +22,9 @@ use crate::wake::WakerSet;
 /// number of threads may read as fast as they can.
 ///
 /// A snapshot may be old when you use it. [`Status::is_leader`] and the durations read the clock at each call.
+///
+/// A watch is woken whenever a field of the status or `is_leader` changes, but not for the durations. So unless the process
+/// is paused, `wait_for(|status| !status.is_leader())` returns before another process leads.
 ///
 /// # Examples
 ///
@@ -128,7 +131,7 @@ impl StatusWatch {
             let status = if is_first { watch.see_latest() } else { watch.changed().await.ok()? };
             Some((status, (watch, false)))
         };
-        Box::pin(stream::unfold((self, true), next))
+        Box::pin(stream::unfold((self, true), next).fuse())
     }
 }
 
@@ -189,11 +192,17 @@ impl StatusSource {
 
     /// Applies `change` to the status, unless the elector has stopped.
     ///
-    /// `change` returns whether watchers must be woken. If so, this method returns `true`, and the caller must call
-    /// [`notify`](Self::notify).
-    pub(super) fn write(&self, change: impl FnOnce(&mut Status) -> bool) -> bool {
+    /// Returns whether a value has changed that watchers can read. If so, the caller must call [`notify`](Self::notify).
+    pub(super) fn write(&self, change: impl FnOnce(&mut Status)) -> bool {
         let write_guard = self.write_lock.lock();
-        let (should_notify, replaced) = self.swap(change);
+        let mut should_notify = false;
+        let replaced = self.swap(|status, before| {
+            change(status);
+            should_notify = status.differs_from(before);
+            if should_notify {
+                status.change += 1;
+            }
+        });
         drop(write_guard);
 
         // The replaced status is freed outside of the lock, because its advertised data may be large.
@@ -208,10 +217,7 @@ impl StatusSource {
     pub(super) fn write_without_waiting(&self, change: impl FnOnce(&mut Status)) {
         for _ in 0..MAX_LOCK_ATTEMPTS {
             if let Some(_write_guard) = self.write_lock.try_lock() {
-                self.swap(|status| {
-                    change(status);
-                    false
-                });
+                self.swap(|status, _| change(status));
                 return;
             }
             std::hint::spin_loop();
@@ -220,22 +226,20 @@ impl StatusSource {
 
     /// Replaces the status with a changed copy, unless the elector has stopped. The caller must hold the write lock.
     ///
-    /// Returns whether watchers must be woken, and the status that was replaced.
-    fn swap(&self, change: impl FnOnce(&mut Status) -> bool) -> (bool, Option<Arc<Status>>) {
-        let mut status = Status::clone(&self.latest.load());
-        if matches!(status.role, Role::Stopped(_)) {
-            return (false, None);
+    /// `change` also gets the status from before the change. Returns the status that was replaced.
+    fn swap(&self, change: impl FnOnce(&mut Status, &Status)) -> Option<Arc<Status>> {
+        let before = self.latest.load();
+        if matches!(before.role, Role::Stopped(_)) {
+            return None;
         }
 
-        let should_notify = change(&mut status);
+        let mut status = Status::clone(&before);
+        change(&mut status, &before);
         #[allow(deprecated, reason = "a former field is kept equal")]
         status.trouble.clone_from(&status.last_error);
-        if should_notify {
-            status.change += 1;
-        }
 
-        let replaced = self.latest.swap(Arc::new(status));
-        (should_notify, Some(replaced))
+        drop(before);
+        Some(self.latest.swap(Arc::new(status)))
     }
 
     /// Wakes the watchers. The caller must hold no lock, because wakers are user code.

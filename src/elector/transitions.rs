@@ -55,7 +55,7 @@ impl Transitions {
             let has_stopped = matches!(transition, Transition::Stopped { .. });
             Some((transition, (reader, has_stopped)))
         };
-        Self(stream::unfold((reader, has_stopped), next).boxed())
+        Self(stream::unfold((reader, has_stopped), next).fuse().boxed())
     }
 
     /// A stream that begins with `latest`, the last transition that was published before `reader` was created.
@@ -76,7 +76,7 @@ impl MergedTransitions {
             };
             Some((ElectionTransition { election, transition }, reader))
         };
-        Self(stream::unfold(reader, next).boxed())
+        Self(stream::unfold(reader, next).fuse().boxed())
     }
 }
 

@@ -292,6 +292,7 @@ impl<'a> Acquisition<'a> {
 
         Conditions {
             is_paused: request.election().is_some_and(|election| election.candidacy.is_paused()),
+            write_access: request.observer.write_access(),
             is_held_back: false,
             can_reenter,
             lacks_attributes: !has_read_latest && self.needs_content(cached.movers),
@@ -371,7 +372,7 @@ impl<'a> Acquisition<'a> {
             CampaignStep::Probe(until) => Box::pin(self.probe(until)).await,
             CampaignStep::Obstructed(failure) => {
                 let error = self.error(failure);
-                self.report(LeaseEvent::Obstacle(Some(&error)));
+                self.report(LeaseEvent::ClaimPrevented(&error));
             }
             CampaignStep::CheckTable { is_try } => {
                 let checked = Box::pin(self.check_table(is_try)).await;
@@ -391,7 +392,7 @@ impl<'a> Acquisition<'a> {
     }
 
     fn on_preparation_failed(&mut self, error: Error) {
-        self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Other });
+        self.report(LeaseEvent::ClaimPrevented(&error));
         self.input(|campaign, client| campaign.preparation_failed(error, client));
     }
 
@@ -460,15 +461,7 @@ impl<'a> Acquisition<'a> {
     }
 
     fn on_read_failed(&mut self, error: Error) {
-        // A corrected policy may allow reads and still deny writes, so only a probe ends a candidate's denial.
-        let will_probe =
-            if error.kind() == ErrorKind::AccessDenied { self.input(Campaign::probe_again) } else { false };
-        if will_probe {
-            self.report(LeaseEvent::MayClaim(Some(&error)));
-        } else {
-            self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
-        }
-
+        self.report(LeaseEvent::Failed { error: &error, request: FailedRequest::Read });
         self.input(|campaign, client| campaign.read_failed(error, client));
     }
 
@@ -620,6 +613,7 @@ impl<'a> Acquisition<'a> {
                 ClaimStep::Seal { seen } => self.seal(driver, seen, caller).await,
                 ClaimStep::TakeBack(reason) => {
                     driver.never_handed_out();
+                    self.report(LeaseEvent::TakingBack { acquired_at: driver.acquired_at() });
                     match reason {
                         TakeBackReason::Failed | TakeBackReason::NotSealed => {
                             self.report(LeaseEvent::Claimed { outcome: "failed" })
@@ -666,7 +660,7 @@ impl<'a> Acquisition<'a> {
         let Some(result) = self.unless_interrupted(caller, sealing).await else { return };
 
         if let Err(error) = &result {
-            self.report(LeaseEvent::Failed { error, request: FailedRequest::Other });
+            self.report(LeaseEvent::ClaimPrevented(error));
         }
         self.input(|campaign, client| campaign.sealed(result, client));
     }

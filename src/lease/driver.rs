@@ -540,6 +540,8 @@ impl LeaseDriver {
     }
 
     fn on_refused(&mut self, write: &Write, found: &StoredItem, sent: SentAt, now: Moment, jitter: f64) {
+        // DynamoDB checks a condition only for a write that it neither denies nor throttles.
+        self.observer.on_event(LeaseEvent::MayClaim(None));
         self.observe(found, sent, now);
         let phase_before = self.phase();
         self.tell_holder(found, |holder| {
@@ -633,11 +635,6 @@ impl LeaseDriver {
 
     /// Reports a failed request. If the request was a renewal, `renewal_sent` is when it was sent.
     fn report_failure(&mut self, error: Error, renewal_sent: Option<SentAt>) {
-        if error.kind() == ErrorKind::AccessDenied {
-            // The next campaign probes until the permission is back.
-            self.context.with_cached(&self.key, |cached| cached.known.may_claim = false);
-        }
-
         let request = if renewal_sent.is_some() { FailedRequest::Heartbeat } else { FailedRequest::ClaimOrRelease };
         self.observer.on_event(LeaseEvent::Failed { error: &error, request });
 

@@ -8,12 +8,17 @@ use aws_sdk_dynamodb::types::builders::ConditionCheckBuilder;
 use super::control::ControlSender;
 use super::state::LeaseState;
 use crate::error::Error;
-use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome};
+use crate::protocol::{EndReason, Instruction, Moment, ObserveOutcome, ReleaseOutcome, WriteAccess};
 use crate::store::StoredItem;
 
 /// Receives the events of one key on the keeper's thread, as they happen. Implementations must not block (R10).
 pub(crate) trait LeaseObserver: Send + Sync {
     fn on_event(&self, event: LeaseEvent<'_>);
+
+    /// What the events so far say about this client's writes. A candidate probes until that is `Working` again.
+    fn write_access(&self) -> WriteAccess {
+        WriteAccess::Working
+    }
 }
 
 /// Which request has failed.
@@ -37,8 +42,11 @@ pub(crate) enum LeaseEvent<'a> {
     Expired,
     /// The client was shut down while the record was being followed.
     ShutDown,
-    /// Why this client cannot claim the lock, such as a malformed record (R14); `None` once nothing prevents it.
+    /// Why the record that was just read must not be taken over, for example because it is malformed (R14). `None` if the
+    /// record is usable.
     Obstacle(Option<&'a Error>),
+    /// Why a free record can't be won: the table is unsuitable, or a request that the claim needs has failed.
+    ClaimPrevented(&'a Error),
     /// A request failed, and may have been applied.
     Failed { error: &'a Error, request: FailedRequest },
     /// Whether the store permits claims of this client: `None` if it does, and otherwise its error.
@@ -49,6 +57,8 @@ pub(crate) enum LeaseEvent<'a> {
     Ambiguous { resolved: &'static str },
     /// A claim has ended.
     Claimed { outcome: &'static str },
+    /// A claim is being taken back. If it was applied, the record shows this time as its `acquiredAt`.
+    TakingBack { acquired_at: &'a str },
     /// The term before this one is missing in the history of the election.
     TermNotRecorded { error: &'a Error },
     /// The lease was acquired.
@@ -62,6 +72,8 @@ pub(crate) enum LeaseEvent<'a> {
     Ending { reason: EndReason },
     /// The cancellation token has fired.
     Ended { state: &'a Arc<LeaseState>, reason: EndReason },
+    /// The lease has become invalid after a voluntary end, because its work has ended, or it was lost during the drain.
+    ValidityEnded,
     /// The release is over.
     Released { outcome: ReleaseOutcome },
     /// Work has not stopped within the drain timeout; the process is about to be aborted.

@@ -255,13 +255,13 @@ impl Hold<'_> {
                 TermStep::Wait => {}
                 TermStep::Cancel(reason) => self.cancel(reason),
                 TermStep::EndValidity => {
-                    self.state.publish(None, None);
+                    self.end_validity();
                     self.driver.record_end_of_drain();
                     // Callers must not wait for the release, which may take as long as the lease. No heartbeat follows.
                     self.waiters.fail_all(not_held());
                 }
                 TermStep::LogAbort => {
-                    self.state.publish(None, None);
+                    self.end_validity();
                     self.driver.observer().on_event(LeaseEvent::Aborting);
                 }
                 // Only an abort stops code that blocks its thread. Unlike an exit, it runs no handler that could delay
@@ -281,6 +281,11 @@ impl Hold<'_> {
                 return;
             }
         }
+    }
+
+    fn end_validity(&self) {
+        self.state.publish(None, None);
+        self.driver.observer().on_event(LeaseEvent::ValidityEnded);
     }
 
     fn cancel(&mut self, reason: EndReason) {
@@ -387,8 +392,7 @@ impl Drop for EndGuard {
     }
 }
 
-/// Fires the lease's cancellation token, and reports the end if it is the first one. A second end follows if a drain is
-/// cut short.
+/// Fires the lease's cancellation token, and reports the end. A second end follows if a drain is cut short.
 fn end(state: &Arc<LeaseState>, observer: &dyn LeaseObserver, reason: EndReason) {
     let mut is_first_end = false;
     state.end(reason, || {
@@ -399,6 +403,8 @@ fn end(state: &Arc<LeaseState>, observer: &dyn LeaseObserver, reason: EndReason)
     // R10: observers publish the end at this event, so nobody learns of it before the cancellation token has fired.
     if is_first_end {
         observer.on_event(LeaseEvent::Ended { state, reason });
+    } else if reason.is_forced() {
+        observer.on_event(LeaseEvent::ValidityEnded);
     }
 }
 

@@ -117,7 +117,7 @@ impl LockClient {
                 Some((stream::iter(records), cursor))
             }
         });
-        Box::pin(pages.flatten())
+        Box::pin(pages.flatten().fuse())
     }
 
     /// Whether this client holds the lock on `key` at this moment. Sends nothing.

@@ -82,12 +82,14 @@ impl LeaseObserver for LockEvents {
             }
             LeaseEvent::Released { outcome } => self.send(LockEvent::Released { outcome }),
             LeaseEvent::Failed { error, request } => self.report_failure(error, request == FailedRequest::Heartbeat),
-            LeaseEvent::Obstacle(Some(error)) => self.report_failure(error, false),
+            LeaseEvent::Obstacle(Some(error)) | LeaseEvent::ClaimPrevented(error) => self.report_failure(error, false),
             LeaseEvent::Observed { .. }
             | LeaseEvent::Obstacle(None)
             | LeaseEvent::MayClaim(_)
             | LeaseEvent::Expired
             | LeaseEvent::Ending { .. }
+            | LeaseEvent::ValidityEnded
+            | LeaseEvent::TakingBack { .. }
             | LeaseEvent::Aborting
             | LeaseEvent::TermNotRecorded { .. }
             | LeaseEvent::TaskFailed

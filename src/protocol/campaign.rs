@@ -29,7 +29,7 @@ mod steps;
 mod waiting;
 
 pub(crate) use self::policy::{CampaignPolicy, Creation, FencingTokenSource, Goal, LockGoal, Reentry};
-pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Table, TakeBackReason};
+pub(crate) use self::steps::{CampaignStep, ClaimStep, Conditions, Table, TakeBackReason, WriteAccess};
 use super::candidate::{CLAIM_TRIES, Candidate, Next, SLOWDOWN};
 use super::client::{Client, KnownKey};
 use super::end_reason::ReleaseOutcome;
@@ -303,6 +303,7 @@ impl<E: RequestError> Campaign<E> {
     /// Returns `None` if this caller lets another caller go first after all.
     fn decide_as_head(&mut self, client: &mut Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
         self.candidate.set_paused(conditions.is_paused);
+        self.schedule_probe(conditions, client);
         self.yield_to_others(client);
         let mut next = self.candidate.next(&client.key.observation, client.now);
 
@@ -615,18 +616,19 @@ impl<E: RequestError> Campaign<E> {
         client.key.may_claim = true;
     }
 
-    /// Reports that the store has denied a request, so that the permission to claim is in doubt. Returns whether this
-    /// campaign probes that permission, which only the candidates of elections do.
-    pub(crate) fn probe_again(&mut self, client: &mut Client<'_, E>) -> bool {
-        if !self.policy.may_lead() {
-            return false;
-        }
+    /// Makes a candidate probe if nothing else would show that its writes work again. After a denial, that is always so.
+    /// Other failures end with the candidate's next claim or with another leader's heartbeat, but a pause may prevent both.
+    fn schedule_probe(&mut self, conditions: &Conditions<E>, client: &mut Client<'_, E>) {
+        let needs_probe = match conditions.write_access {
+            WriteAccess::Working => false,
+            WriteAccess::Failing => conditions.is_paused || client.key.observation.is_paused(),
+            WriteAccess::Denied => true,
+        };
 
-        if self.next_probe.is_none() {
+        if needs_probe && self.policy.may_lead() && self.next_probe.is_none() {
             self.next_probe = Some(client.now);
             client.key.may_claim = false;
         }
-        true
     }
 
     /// Notes that a read or a claim has ended. `is_absent` says whether it has shown that there is no record.

@@ -43,6 +43,19 @@ struct LogState {
     token: Option<u64>,
     /// The runs whose attempts have begun in that term, until the record shows that they are retried or have ended.
     begun: BTreeSet<Occurrence>,
+    /// The gauges as the job's record has them, with the next due time even if the job is paused.
+    recorded: JobGauges,
+    /// The value last passed to [`JobTelemetry::confirm_pause`].
+    is_pause_confirmed: bool,
+}
+
+impl LogState {
+    /// The gauges to report. A pause silences alerts, so it shows only while it is confirmed.
+    fn gauges(&self) -> JobGauges {
+        let is_paused = self.recorded.is_paused && self.is_pause_confirmed;
+        let next_run = if is_paused { 0.0 } else { self.recorded.next_run };
+        JobGauges { is_paused, next_run, ..self.recorded }
+    }
 }
 
 impl JobTelemetry {
@@ -125,6 +138,17 @@ impl JobTelemetry {
         self.send(JobEvent::Led);
     }
 
+    /// Notes whether this process leads, and its latest read of the control record has shown the job as paused.
+    pub(super) fn confirm_pause(&self, is_confirmed: bool) {
+        let mut log = self.log.lock();
+        let before = log.gauges();
+        log.is_pause_confirmed = is_confirmed;
+
+        if log.gauges() != before {
+            self.send(JobEvent::Recorded(log.gauges()));
+        }
+    }
+
     /// Updates the gauges from a record that was just read or written, and reports how it differs from the record
     /// `before`, which is `None` at the driver's first read.
     ///
@@ -145,14 +169,14 @@ impl JobTelemetry {
         let mut log = self.log.lock();
         let now = self.clock.now();
 
-        let next_run = if after.is_paused { None } else { next_due };
-        self.send(JobEvent::Recorded(JobGauges {
-            next_run: next_run.map_or(0.0, unix_seconds),
+        log.recorded = JobGauges {
+            next_run: next_due.map_or(0.0, unix_seconds),
             last_success: after.last_success().map_or(0.0, unix_seconds),
             failures: after.failures,
             is_behind: after.is_behind() || ahead_until.is_some(),
             is_paused: after.is_paused,
-        }));
+        };
+        self.send(JobEvent::Recorded(log.gauges()));
 
         if ahead_until != log.ahead_until {
             log.ahead_until = ahead_until;

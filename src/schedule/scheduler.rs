@@ -46,6 +46,15 @@ pub(super) struct Scheduler {
     pub(super) post_term_writes: Arc<PostTermWrites>,
 }
 
+/// Withdraws the confirmation of all pauses when a term's work ends or is dropped, because only a leader reads them.
+struct PauseConfirmations<'a>(&'a Scheduler);
+
+impl Drop for PauseConfirmations<'_> {
+    fn drop(&mut self) {
+        self.0.confirm_pauses(None);
+    }
+}
+
 impl Scheduler {
     /// Runs all jobs until the term ends, and waits for their runs to end.
     pub(super) async fn lead(&self, leadership: LeadershipView) {
@@ -59,6 +68,7 @@ impl Scheduler {
             return leadership.cancelled().await;
         }
 
+        let _pause_confirmations = PauseConfirmations(self);
         let term = TermContext {
             elector: self.elector.clone(),
             drain: DrainScheduling::new(&self.elector, &leadership, self.drain_limit),
@@ -196,6 +206,13 @@ impl Scheduler {
         period
     }
 
+    /// Tells the gauges of all jobs which pauses `control` has. `None` means that this process can't read them.
+    fn confirm_pauses(&self, control: Option<&Control>) {
+        for (name, definition) in &self.registry.watch().borrow().jobs {
+            definition.telemetry.confirm_pause(control.is_some_and(|control| control.paused.contains_key(name)));
+        }
+    }
+
     /// Calls [`update_control`](Self::update_control), and reports its result to telemetry. `None` after an error.
     async fn refresh_control(
         &self,
@@ -204,6 +221,8 @@ impl Scheduler {
     ) -> Option<Control> {
         match self.update_control(term, registered).await {
             Ok(control) => {
+                // The update may have passed a pause on to a renamed job.
+                self.confirm_pauses(Some(&control));
                 self.telemetry.store_succeeded();
                 Some(control)
             }
@@ -226,10 +245,12 @@ impl Scheduler {
         // again anyway.
         let mut tries = locks.tries(locks.timing().poll());
         loop {
-            let (version, before) = match self.control.read(Consistency::Strong).await? {
+            let stored = self.control.read(Consistency::Strong).await.inspect_err(|_| self.confirm_pauses(None))?;
+            let (version, before) = match stored {
                 Some(stored) => (Some(stored.version), stored.content),
                 None => (None, Control::default()),
             };
+            self.confirm_pauses(Some(&before));
 
             // Correct the clock before any time is written into the record, because later leaders rely on those times.
             let clock_error = self.clock.correct(locks.context().store.host().time());

@@ -211,12 +211,12 @@ impl<'a> Driver<'a> {
             owned: ownership.member_index().map_or(0, |member| ownership.balance().loads[member]),
             unowned: ownership.balance().unowned,
             imbalance: ownership.balance().imbalance(),
-            paused_ratio: map.paused_ratio(),
+            paused_ratio: self.member.confirmed_paused_ratio(),
             failing: known.failing.len(),
             stalled: self.member.stalled() + hung.len() + poison,
             is_limited,
             has_crash_loop: known.map.as_ref().is_some_and(ShardMap::has_crash_loop),
-            members: map.members.len(),
+            members: if known.entry.is_some() { map.members.len() } else { 0 },
             map_bytes: map.bytes,
         }));
 

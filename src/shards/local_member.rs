@@ -91,6 +91,14 @@ impl LocalMember {
         self.report(ShardEvent::StoreFailed { kind, why, first });
     }
 
+    /// Shows an expired lease as the status's error, unless there is another error. Otherwise a member whose requests hang
+    /// would show none until its next attempt to join has failed.
+    pub(super) fn lease_expired(&self) {
+        let message =
+            format!("this member's lease in {} has expired, because no heartbeat succeeded in time", self.label);
+        self.known.lock().last_error.get_or_insert(Error::new(ErrorKind::Unavailable, message));
+    }
+
     pub(super) fn store_works(&self) {
         let mut known = self.known.lock();
         known.last_error = None;

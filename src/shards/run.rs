@@ -23,6 +23,7 @@ use crate::elector::at_signal;
 use crate::error::{Error, ErrorKind};
 use crate::lease::{CrashFile, ReleaseFiles, WATCHDOG_PERIOD, Watchdog, current_runtime, obstacle};
 use crate::lock::{LockClient, host_name};
+use crate::protocol::EndReason;
 use crate::store::{Key, check_text};
 use crate::telemetry::{ShardEvent, ShardGauges};
 use crate::work::WorkResult;
@@ -159,6 +160,9 @@ impl Shards {
             if exit == ExitReason::Regressed {
                 let message = format!("the map of {} was deleted or restored: all shards start again", local.label);
                 local.store_failed(Error::new(ErrorKind::MalformedRecord, message));
+            }
+            if exit == ExitReason::LeaseEnded(EndReason::Deadline) {
+                local.lease_expired();
             }
             pause = exit.pause(local.settings.timing);
             lock.release().await?;

@@ -155,9 +155,9 @@ catalog! {
     JOB_LAST_SUCCESS: Gauge "scheduled_job_last_success_timestamp_seconds" [job_name] Seconds, "When the last successful run ended, as this process knows from its terms; 0 if it knows none";
     JOB_FAILURES: Gauge "scheduled_job_consecutive_failures" [job_name] Count, "Runs in a row that have not succeeded, as this process knew it when it led last";
     JOB_BEHIND: Gauge "scheduled_job_behind" [job_name] Count, "1 if an occurrence was late or overlapping and no run has succeeded since, as this process knew it when it led last";
-    JOB_PAUSED: Gauge "scheduled_job_paused" [job_name] Count, "1 if the job is paused, as this process knew it when it led last";
+    JOB_PAUSED: Gauge "scheduled_job_paused" [job_name] Count, "1 if the job is paused; 0 unless this process leads and can read the schedule";
     JOB_CLOCK_ERROR: Gauge "scheduled_job_clock_error_seconds" [name] Seconds, "How far this host's clock was ahead of the store's when this process led last; 0 if less than 2 s";
-    JOB_NEXT_RUN: Gauge "scheduled_job_next_run_timestamp_seconds" [job_name] Seconds, "When the job is due next, as this process knew it when it led last; 0 if it was paused";
+    JOB_NEXT_RUN: Gauge "scheduled_job_next_run_timestamp_seconds" [job_name] Seconds, "When the job is due next, as this process knew it when it led last; 0 while scheduled_job_paused is 1";
 }
 
 /// The lock client that records a value.

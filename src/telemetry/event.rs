@@ -98,10 +98,11 @@ pub(crate) enum Event {
         name: Name,
         paused: bool,
     },
-    /// An operator's pause of the election has begun or ended. `is_confirmed` is `true` while the record shows the pause.
-    OperatorPause {
+    /// The gauges of one candidate have changed.
+    Gauges {
         name: Name,
-        is_confirmed: bool,
+        before: CandidateGauges,
+        after: CandidateGauges,
     },
     /// The time since the runtime of the work last made progress.
     Watchdog {
@@ -213,7 +214,7 @@ impl Event {
             | Self::Gone { name }
             | Self::Stopped { name }
             | Self::Paused { name, .. }
-            | Self::OperatorPause { name, .. }
+            | Self::Gauges { name, .. }
             | Self::Watchdog { name, .. }
             | Self::ForceReleased { name, .. }
             | Self::Advice { name, .. }
@@ -255,6 +256,17 @@ pub(crate) enum LockEvent {
     Released { outcome: ReleaseOutcome },
     Failed { kind: ErrorKind, why: String, renewal: bool, first: bool },
     Recovered,
+}
+
+/// What one candidate adds to the gauges of its election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct CandidateGauges {
+    pub(crate) is_leading: bool,
+    /// A term has had a planned end, and its release is not over.
+    pub(crate) is_draining: bool,
+    pub(crate) is_paused: bool,
+    /// The latest read has shown that an operator has paused the whole election.
+    pub(crate) is_operator_paused: bool,
 }
 
 /// The values of a scheduled job's gauges, taken from the job's record. Times are in seconds since 1970.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::event::{Event, JobEvent, JobGauges, LockEvent, Name};
+use super::event::{CandidateGauges, Event, JobEvent, JobGauges, LockEvent, Name};
 
 /// The senders of events update this state, and the telemetry thread reads it. No user code runs under its lock, so the
 /// keeper may take that lock (R10).
@@ -26,13 +26,23 @@ struct Current {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ElectionState {
     candidates: u32,
-    /// How many of the candidates lead.
+    /// How many of the candidates lead. The next three fields count the other [`CandidateGauges`] likewise.
     pub(super) leading: u32,
-    /// A term has had a planned end, and its lease is not released yet.
-    pub(super) draining: bool,
-    pub(super) paused: bool,
-    /// An operator has paused the whole election.
-    pub(super) operator_paused: bool,
+    pub(super) draining: u32,
+    pub(super) paused: u32,
+    pub(super) operator_paused: u32,
+}
+
+impl ElectionState {
+    fn replace_gauges(&mut self, before: CandidateGauges, after: CandidateGauges) {
+        let replace = |count: &mut u32, was_set: bool, is_set: bool| {
+            *count = count.saturating_sub(u32::from(was_set)) + u32::from(is_set);
+        };
+        replace(&mut self.leading, before.is_leading, after.is_leading);
+        replace(&mut self.draining, before.is_draining, after.is_draining);
+        replace(&mut self.paused, before.is_paused, after.is_paused);
+        replace(&mut self.operator_paused, before.is_operator_paused, after.is_operator_paused);
+    }
 }
 
 impl GaugeState {
@@ -44,20 +54,9 @@ impl GaugeState {
     pub(super) fn apply(&self, event: &Event) {
         match event {
             Event::Registered { name } => self.change(name, |election| election.candidates += 1),
-            Event::Elected { name, .. } => self.change(name, |election| election.leading += 1),
-            Event::Ended { name, reason, .. } => self.change(name, |election| {
-                election.leading = election.leading.saturating_sub(1);
-                election.draining = reason.is_planned();
-            }),
-            Event::Released { name, .. } => self.change(name, |election| election.draining = false),
-            Event::Paused { name, paused } => self.change(name, |election| election.paused = *paused),
-            Event::OperatorPause { name, is_confirmed } => {
-                self.change(name, |election| election.operator_paused = *is_confirmed);
+            Event::Gauges { name, before, after } => {
+                self.change(name, |election| election.replace_gauges(*before, *after))
             }
-            Event::Stopped { name } => self.change(name, |election| {
-                election.paused = false;
-                election.operator_paused = false;
-            }),
             Event::Gone { name } => self.change(name, |election| {
                 election.candidates = election.candidates.saturating_sub(1);
             }),

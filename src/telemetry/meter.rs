@@ -135,13 +135,13 @@ impl Meter {
         let reported = self.reported_elections.entry(Name::clone(name)).or_default();
         let state = current.unwrap_or_default();
         add_difference(&mut reported.leading, state.leading, || catalog::MASTER_STATUS.gauge(labels, None));
-        add_difference(&mut reported.draining, state.draining, || catalog::DRAINING.gauge(labels, None));
-        add_difference(&mut reported.paused, state.paused, || catalog::PAUSED.gauge(labels, None));
+        add_difference(&mut reported.draining, state.draining.min(1), || catalog::DRAINING.gauge(labels, None));
+        add_difference(&mut reported.paused, state.paused.min(1), || catalog::PAUSED.gauge(labels, None));
         // Without the label `name`, all elections would share this series, and the pause of one election would silence the
         // alerts of all.
         if labels.name.is_some() {
             let gauge = || catalog::OPERATOR_PAUSED.gauge(labels, None);
-            add_difference(&mut reported.operator_paused, state.operator_paused, gauge);
+            add_difference(&mut reported.operator_paused, state.operator_paused.min(1), gauge);
         }
 
         if current.is_none() {
@@ -260,7 +260,7 @@ impl Meter {
             | Event::ForceReleased { .. }
             | Event::Advice { .. }
             | Event::Paused { .. }
-            | Event::OperatorPause { .. }
+            | Event::Gauges { .. }
             | Event::Aborting { .. }
             | Event::Instructed { .. }
             | Event::TermNotRecorded { .. }

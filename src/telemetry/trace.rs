@@ -91,7 +91,7 @@ impl Tracer {
             | Event::Requests { .. }
             | Event::Registered { .. }
             | Event::Gone { .. }
-            | Event::OperatorPause { .. }
+            | Event::Gauges { .. }
             | Event::Watchdog { .. }
             | Event::Renewed { .. }
             | Event::ForcedRead { .. }

@@ -5,6 +5,7 @@
 mod failing_connections;
 mod hostile;
 mod observability;
+mod partitioned_watcher;
 mod services;
 mod stopping;
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use dynamo_elector::{
-    ElectionTransition, EndReason, Key, LockClient, Observer, ReleaseOutcome, StatusWatch, StoreError, Transition,
+    ElectionTransition, EndReason, ErrorKind, Key, LockClient, Observer, ReleaseOutcome, StatusWatch, StoreError,
+    Transition,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -105,8 +106,8 @@ enum ObserverUpdate {
 
 struct WatchedElection {
     reporter: LeaderChangeReporter,
-    /// The error that was printed last, so that a lasting error is printed only once.
-    printed_error: Option<StoreError>,
+    /// The kind of error that was printed last, so that a lasting error is printed only once, even if its message varies.
+    printed_error: Option<ErrorKind>,
 }
 
 /// Turns the updates from observers into a queue of events to print.
@@ -251,9 +252,9 @@ impl ElectionWatcher {
             }
             ObserverUpdate::Status { name, error } => {
                 if let Some(election) = self.elections.get_mut(&name)
-                    && election.printed_error != error
+                    && election.printed_error != error.as_ref().map(|error| error.kind)
                 {
-                    election.printed_error.clone_from(&error);
+                    election.printed_error = error.as_ref().map(|error| error.kind);
                     let kind = error.as_ref().map_or(WatchEventKind::StoreRecovered, WatchEventKind::from);
                     self.queue_event(Some(&name), kind);
                 }

@@ -11,7 +11,7 @@ use crate::clock::LocalClock;
 use crate::mutant::{Mutant, on};
 use crate::protocol::{
     Campaign, Consistency, CrashRecovery, EndReason, FitnessChecks, Holder, LockRelease, Moment, ObserveOutcome,
-    Sealing, SentAt, Term, Version, WaitPolicy, Work, Write,
+    Sealing, SentAt, Term, Version, WaitPolicy, Work, Write, WriteAccess,
 };
 use crate::timing::Timing;
 
@@ -296,6 +296,8 @@ pub(crate) struct Node {
     pub(crate) crash_file: CrashFile,
     /// Whether the node has failed its check of fitness. It then follows the election, but claims nothing.
     pub(crate) is_unfit: bool,
+    /// Whether the node's latest write or probe has failed.
+    pub(crate) write_access: WriteAccess,
     /// The callers that wait. The caller that is claiming is in `leasing`.
     pub(crate) callers: Vec<Caller>,
     pub(crate) leasing: Option<Box<Leasing>>,
@@ -346,6 +348,7 @@ impl Node {
             start: Start::Over,
             crash_file: CrashFile::default(),
             is_unfit: false,
+            write_access: WriteAccess::Working,
             callers: Vec::new(),
             leasing: None,
             passed_on: None,

@@ -11,6 +11,7 @@ use crate::protocol::types::{Consistency, Moment, Version};
 pub(crate) struct Conditions<E> {
     /// Whether the candidate is paused in this process, so that it reads but claims nothing.
     pub(crate) is_paused: bool,
+    pub(crate) write_access: WriteAccess,
     /// Whether the caller has a claim of another lock in progress, so that this campaign reads but claims nothing
     /// (I13).
     pub(crate) is_held_back: bool,
@@ -33,6 +34,7 @@ impl<E> Conditions<E> {
     #[allow(dead_code, reason = "the simulator starts from it")]
     pub(crate) const CLEAR: Self = Self {
         is_paused: false,
+        write_access: WriteAccess::Working,
         is_held_back: false,
         can_reenter: false,
         lacks_attributes: false,
@@ -41,6 +43,16 @@ impl<E> Conditions<E> {
         no_fencing_token: None,
         wall: Duration::ZERO,
     };
+}
+
+/// What a candidate reports about its own writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteAccess {
+    Working,
+    /// A write has failed, and the table is not known to have applied one since.
+    Failing,
+    /// A request was denied, and no write or probe of this candidate has got through since.
+    Denied,
 }
 
 /// R14: whether the table guarantees mutual exclusion.

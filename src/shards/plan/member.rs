@@ -107,6 +107,12 @@ impl Member {
         !self.requests.is_failing && self.requests.failed_tries == 0
     }
 
+    /// The share of the shards that an operator has paused. It is 0 while reads of the map fail, because the share silences
+    /// alerts, and the operator may have resumed the shards.
+    pub(crate) fn confirmed_paused_ratio(&self) -> f64 {
+        if self.requests.has_read_failed { 0.0 } else { self.ownership.map().paused_ratio() }
+    }
+
     /// Handles the response to a read or write of the map. Returns how many members a write has evicted. `jitter` is in
     /// `0.0..1.0`.
     pub(crate) fn on_response(&mut self, response: &Response, jitter: f64, now: Moment) -> usize {

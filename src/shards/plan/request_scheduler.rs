@@ -28,6 +28,8 @@ pub(super) struct RequestScheduler {
     pub(super) in_flight: Option<Request>,
     /// The latest request has failed.
     pub(super) is_failing: bool,
+    /// A read has failed, and no response has shown the map since.
+    pub(super) has_read_failed: bool,
     sent_at: Moment,
     answered_at: Moment,
     /// When DynamoDB last answered a write, whether it applied or refused it. `None` after a failed request.
@@ -80,6 +82,7 @@ impl RequestScheduler {
         self.answered_at = now;
 
         self.is_failing = matches!(response, Response::Failed);
+        self.has_read_failed = self.is_failing && (self.has_read_failed || !is_write);
         if self.is_failing {
             self.written_at = None;
         } else if is_write {

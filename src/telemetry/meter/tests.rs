@@ -3,7 +3,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::*;
-use crate::protocol::EndReason;
+use crate::telemetry::CandidateGauges;
 use crate::telemetry::MetricSource;
 use crate::telemetry::event::CALLBACKS;
 use crate::telemetry::facade::Facade;
@@ -58,20 +58,25 @@ fn registered(name: &str) -> Event {
     Event::Registered { name: name.into() }
 }
 
+const FOLLOWING: CandidateGauges =
+    CandidateGauges { is_leading: false, is_draining: false, is_paused: false, is_operator_paused: false };
+const LEADING: CandidateGauges = CandidateGauges { is_leading: true, ..FOLLOWING };
+const PAUSED: CandidateGauges = CandidateGauges { is_paused: true, ..FOLLOWING };
+
+fn changed(name: &str, before: CandidateGauges, after: CandidateGauges) -> Event {
+    Event::Gauges { name: name.into(), before, after }
+}
+
 fn elected(name: &str) -> Event {
-    Event::Elected { name: name.into(), owner: "node".into(), token: 7 }
+    changed(name, FOLLOWING, LEADING)
 }
 
 fn ended(name: &str) -> Event {
-    Event::Ended { name: name.into(), reason: EndReason::Resigned, length: Duration::from_secs(1) }
+    changed(name, LEADING, FOLLOWING)
 }
 
 fn watchdog(name: &str, age: u64) -> Event {
     Event::Watchdog { name: name.into(), age: Duration::from_secs(age) }
-}
-
-fn paused(name: &str, paused: bool) -> Event {
-    Event::Paused { name: name.into(), paused }
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn master_status_without_labels_counts_led_elections() {
         assert_eq!(harness.value("leader_election_master_status{}"), Some(1.0));
     }
     assert!(harness.values("leader_election_fencing_token").is_empty(), "one token for several elections");
-    harness.send(&elected("a"));
+    harness.send(&Event::Elected { name: "a".into(), owner: "node".into(), token: 7 });
     assert!(harness.values("leader_election_fencing_token").is_empty());
     let named: Vec<_> = harness.values("").into_iter().filter(|(series, _)| series.contains("name=")).collect();
     assert!(named.is_empty(), "{named:?}");
@@ -173,14 +178,14 @@ fn watchdog_age_is_per_election_or_maximum() {
 #[test]
 fn paused_gauge_counts_each_election_once() {
     let mut harness = Harness::new(ElectionLabels::Together);
-    harness.send(&registered("a"));
-    harness.send(&registered("b"));
-    for _ in 0..3 {
-        harness.send(&paused("a", true));
-        harness.send(&paused("b", true));
+    for name in ["a", "a", "b"] {
+        harness.send(&registered(name));
+        harness.send(&changed(name, FOLLOWING, PAUSED));
     }
     assert_eq!(harness.value("leader_election_paused{}"), Some(2.0));
-    harness.send(&paused("a", false));
+    harness.send(&changed("a", PAUSED, FOLLOWING));
+    assert_eq!(harness.value("leader_election_paused{}"), Some(2.0), "the election has another paused candidate");
+    harness.send(&changed("a", PAUSED, FOLLOWING));
     assert_eq!(harness.value("leader_election_paused{}"), Some(1.0));
     harness.send(&Event::Gone { name: "b".into() });
     assert_eq!(harness.value("leader_election_paused{}"), Some(0.0), "no candidate is left");

@@ -1,5 +1,6 @@
 //! Elections: who leads, how a term ends, and the work that runs during a term.
 
+mod after_stop;
 mod axum_routes;
 mod background_services;
 mod candidacy;

@@ -10,7 +10,7 @@ use crate::mutant::{Mutant, on};
 use crate::protocol::{
     Absence, Campaign, CampaignPolicy, CampaignStep, ClaimBackoff, ClaimStep, Conditions, Consistency,
     FencingTokenSource, Goal, Holder, LockGoal, Moment, ObserveOutcome, ObservedRecord, Obstacle, PollRequest,
-    ReadResult, SentAt, Table, TakeBackReason, Takeover, Verdict, WaitPolicy,
+    ReadResult, SentAt, Table, TakeBackReason, Takeover, Verdict, WaitPolicy, WriteAccess,
 };
 use crate::simulator::node::{Awaits, Caller, InFlight, Leasing, Request};
 
@@ -132,8 +132,12 @@ impl World {
         if on(Mutant::WallClockExpiry) {
             self.trust_wall_clock(index, now);
         }
-        let conditions =
-            Conditions { wall: self.wall_clock(index), is_paused: self.nodes[index].is_unfit, ..Conditions::CLEAR };
+        let conditions = Conditions {
+            wall: self.wall_clock(index),
+            is_paused: self.nodes[index].is_unfit,
+            write_access: self.nodes[index].write_access,
+            ..Conditions::CLEAR
+        };
 
         let node = &mut self.nodes[index];
         let caller = &mut node.callers[place];
@@ -230,7 +234,10 @@ impl World {
                 let error = if response.is_some() { Failed::NEEDS_OPERATOR } else { Failed::NO_RESPONSE };
                 campaign.read_failed(error, &mut memory.client(now, &jitter));
             }
-            (_, Some(StoreResponse::Permitted)) => campaign.probe_succeeded(&mut memory.client(now, &jitter)),
+            (_, Some(StoreResponse::Permitted)) => {
+                campaign.probe_succeeded(&mut memory.client(now, &jitter));
+                node.write_access = WriteAccess::Working;
+            }
             _ => {}
         }
     }

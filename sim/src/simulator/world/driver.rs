@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::client::Failed;
 use crate::client::version_at;
-use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming, WorkFailures};
+use crate::protocol::{ClaimFailure, EndedTerm, HolderTiming, WorkFailures, WriteAccess};
 use crate::simulator::store::CRASH_RELEASE_SUFFIX;
 
 /// The holder's part of a timing. Mutants remove its safety margins here, or double its heartbeats.
@@ -51,6 +51,10 @@ impl World {
 
         let node = &mut self.nodes[index];
         let Some(leasing) = &mut node.leasing else { return };
+        if matches!(response, Some(StoreResponse::Write(_))) {
+            node.write_access = WriteAccess::Working;
+        }
+
         match (in_flight.request, response) {
             (Request::Write(write), Some(StoreResponse::Write(Response::Applied))) => {
                 let written = match write.kind {
@@ -93,6 +97,7 @@ impl World {
                     }
                     Request::Read(_) | Request::Probe => leasing.holder.on_read(None, now, jitter),
                 }
+                node.write_access = WriteAccess::Failing;
                 self.claim_failed(index, Failed { class, is_rejection });
             }
         }

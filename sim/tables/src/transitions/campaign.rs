@@ -364,6 +364,8 @@ fn follower_probes_its_permission_rarely_and_until_it_is_known() {
     assert!(matches!(process.step(&mut next), Do::Wait(_)));
 }
 
+const DENIED_WRITES: Conditions<Failed> = Conditions { write_access: WriteAccess::Denied, ..Conditions::CLEAR };
+
 #[test]
 fn denial_makes_a_follower_probe_again_but_no_more_often() {
     let mut process = Process::default();
@@ -371,11 +373,20 @@ fn denial_makes_a_follower_probe_again_but_no_more_often() {
     campaign.probe_succeeded(&mut process.client());
     assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
 
-    assert!(campaign.probe_again(&mut process.client()));
-    assert_eq!(process.step(&mut campaign), Do::Probe(at(POLL)));
+    assert_eq!(campaign.step(&mut process.client(), DENIED_WRITES), Do::Probe(at(POLL)));
+    assert_eq!(campaign.step(&mut process.client(), DENIED_WRITES), Do::Wait(Some(at(POLL))));
+}
 
-    assert!(campaign.probe_again(&mut process.client()));
-    assert_eq!(process.step(&mut campaign), Do::Wait(Some(at(POLL))));
+#[test]
+fn failing_writes_make_only_a_paused_candidate_probe() {
+    for (is_paused, expected) in [(false, Do::Wait(Some(at(POLL)))), (true, Do::Probe(at(POLL)))] {
+        let mut process = Process::default();
+        let mut campaign = process.after_read(election(), record("a"));
+        campaign.probe_succeeded(&mut process.client());
+
+        let conditions = Conditions { is_paused, write_access: WriteAccess::Failing, ..Conditions::CLEAR };
+        assert_eq!(campaign.step(&mut process.client(), conditions), expected, "paused: {is_paused}");
+    }
 }
 
 #[test]
@@ -383,8 +394,8 @@ fn denial_makes_no_waiter_for_a_lock_probe() {
     let mut process = Process::default();
     let mut campaign = process.after_read(lock(WaitPolicy::Unlimited, LOCK), record("a"));
 
-    assert!(!campaign.probe_again(&mut process.client()));
-    assert!(matches!(process.step(&mut campaign), Do::Wait(_)));
+    let step = campaign.step(&mut process.client(), DENIED_WRITES);
+    assert!(matches!(step, Do::Wait(_)), "{step:?}");
 }
 
 #[test]
