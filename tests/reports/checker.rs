@@ -1,0 +1,132 @@
+//! The properties of reports, and for how long each may be violated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::support::{millis, seconds};
+
+/// The time between two checks.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Property {
+    /// A watcher has been woken with every value that it can read now, including `is_leader()`.
+    WatcherHasSeenStatus,
+    /// No watcher is woken without a change, for example by a heartbeat.
+    WatcherSleepsInCalm,
+    /// The transitions have consecutive epochs, and replaying them gives the status.
+    TransitionsReplayToStatus,
+    /// Each term calls `on_elected`, `on_demoted` and `on_released` once, in that order.
+    CallbacksPairUp,
+    /// The latest call of `on_leader_changed` has named the leader in the status.
+    CallbackKnowsLeader,
+    /// `leader_elsewhere()` never names the address of the process itself.
+    NoRedirectToItself,
+    /// The gauges of a process's own term, pause and shards agree with its status.
+    GaugesMatchStatus,
+    /// A process that can't read an operator's pause does not report one.
+    UnconfirmedPauseIsNotReported,
+    /// A process that can read the table reports the pause that the table has.
+    ReadablePauseIsReported,
+    /// A pause that a process has reported stays reported while the process can read it, even if its writes fail.
+    PauseDoesNotFlicker,
+    /// A follower whose reads fail has an error, and a candidate is then not ready.
+    FailingReadsAreReported,
+    /// A candidate whose write was denied has an error and is not ready, for as long as its writes are denied.
+    DeniedWritesAreReported,
+    /// After a calm stretch no process has an error, and each candidate is ready.
+    ErrorsClearInCalm,
+    /// After a calm stretch all processes name the leader in the table, and its gauges show what the table has.
+    ReportsMatchTableInCalm,
+}
+
+impl Property {
+    /// For how long the property may be violated without interruption. All times follow from the default timing.
+    fn tolerance(self) -> Duration {
+        match self {
+            // A check may run between a change and the task that the change wakes.
+            Self::WatcherHasSeenStatus
+            | Self::TransitionsReplayToStatus
+            | Self::CallbackKnowsLeader
+            | Self::GaugesMatchStatus
+            | Self::DeniedWritesAreReported => millis(50),
+            Self::WatcherSleepsInCalm
+            | Self::CallbacksPairUp
+            | Self::NoRedirectToItself
+            | Self::PauseDoesNotFlicker => Duration::ZERO,
+            // The leader may change during a calm stretch, and followers learn of it at their next read.
+            Self::ErrorsClearInCalm | Self::ReportsMatchTableInCalm => seconds(4),
+            // The next read is due within 10 s even after a denial, and a read without a response fails after 8 s.
+            Self::UnconfirmedPauseIsNotReported | Self::ReadablePauseIsReported | Self::FailingReadsAreReported => {
+                seconds(19)
+            }
+        }
+    }
+}
+
+/// Collects the story and the violations of one seed.
+pub(crate) struct Checker {
+    began: Instant,
+    /// What has happened, and the first violation of each property.
+    story: Vec<String>,
+    violated_since: BTreeMap<(String, Property, &'static str), Instant>,
+    failed: BTreeSet<Property>,
+}
+
+impl Checker {
+    pub(crate) fn new() -> Self {
+        Self { began: Instant::now(), story: Vec::new(), violated_since: BTreeMap::new(), failed: BTreeSet::new() }
+    }
+
+    pub(crate) fn tell(&mut self, event: &str) {
+        self.story.push(format!("{:6.1} s  {event}", self.began.elapsed().as_secs_f64()));
+    }
+
+    /// The checks of one property for one process.
+    pub(crate) fn of<'a>(&'a mut self, process: &'a str, property: Property) -> Checks<'a> {
+        Checks { checker: self, process, property, applies: true }
+    }
+
+    /// The violated properties and the story, if a property was violated.
+    pub(crate) fn result(self) -> Result<(), String> {
+        if self.failed.is_empty() {
+            return Ok(());
+        }
+        Err(format!("violated: {:?}\n{}", self.failed, self.story.join("\n")))
+    }
+}
+
+pub(crate) struct Checks<'a> {
+    checker: &'a mut Checker,
+    process: &'a str,
+    property: Property,
+    applies: bool,
+}
+
+impl Checks<'_> {
+    /// Makes the following checks pass unless `condition` holds.
+    pub(crate) fn when(self, condition: bool) -> Self {
+        Self { applies: condition, ..self }
+    }
+
+    /// Notes whether the value called `what` is as expected now. Call this at every check, so that violations end.
+    pub(crate) fn expect<T: PartialEq + Debug>(self, what: &'static str, reported: T, expected: T) -> Self {
+        let key = (self.process.to_owned(), self.property, what);
+        if !self.applies || reported == expected {
+            self.checker.violated_since.remove(&key);
+            return self;
+        }
+
+        let lasted = self.checker.violated_since.entry(key).or_insert_with(Instant::now).elapsed();
+        if lasted >= self.property.tolerance() && self.checker.failed.insert(self.property) {
+            let Self { process, property, .. } = self;
+            self.checker.tell(&format!(
+                "VIOLATED {property:?} on {process}, for {lasted:?}: {what} is {reported:?}, and should be {expected:?}"
+            ));
+        }
+        self
+    }
+}

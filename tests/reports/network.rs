@@ -1,0 +1,87 @@
+//! What happens to the requests of one process.
+
+use dynamo_elector::testing::{Call, Fault};
+use fastrand::Rng;
+
+use crate::support::{key_of, slow};
+
+/// Which requests meet a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Requests {
+    All,
+    Reads,
+    Writes,
+    /// The requests for all records but that of the election: the schedule, jobs, history, fence, map and slots.
+    SideRecords,
+    /// Every third request, at random.
+    Some,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Network {
+    Working,
+    Failing(Requests, Fault),
+}
+
+impl Network {
+    pub(crate) fn random_failure(rng: &mut Rng) -> Self {
+        use Fault::{AccessDenied, ConnectError, LoseRequest, LoseResponse, ServerError, Throttle};
+        use Requests::{All, Reads, SideRecords, Some, Writes};
+
+        let requests = rng.choice([All, All, Reads, Reads, Writes, Writes, Writes, SideRecords, Some]);
+        let fault = rng.choice([
+            AccessDenied,
+            AccessDenied,
+            AccessDenied,
+            LoseRequest,
+            LoseResponse,
+            ServerError,
+            Throttle,
+            ConnectError,
+        ]);
+        Self::Failing(requests.unwrap(), fault.unwrap())
+    }
+
+    /// The fate of one request. A request without a fault takes 10 ms.
+    pub(crate) fn fault_of(&self, call: &Call, rng: &mut Rng) -> Fault {
+        let Self::Failing(requests, fault) = self else { return slow(5, 5) };
+
+        let is_affected = match requests {
+            Requests::All => true,
+            Requests::Reads => !is_write(call),
+            Requests::Writes => is_write(call),
+            Requests::SideRecords => key_of(call).contains('#'),
+            Requests::Some => rng.u32(0..3) == 0,
+        };
+        if is_affected { fault.clone() } else { slow(5, 5) }
+    }
+
+    /// Whether every read of the election's record fails.
+    pub(crate) fn fails_election_reads(&self) -> bool {
+        matches!(self, Self::Failing(Requests::All | Requests::Reads, _))
+    }
+
+    /// Whether every read of the election's record succeeds.
+    pub(crate) fn serves_election_reads(&self) -> bool {
+        matches!(self, Self::Working | Self::Failing(Requests::Writes | Requests::SideRecords, _))
+    }
+
+    /// Whether every read of a schedule or a shard map fails.
+    pub(crate) fn fails_side_reads(&self) -> bool {
+        matches!(self, Self::Failing(Requests::All | Requests::Reads | Requests::SideRecords, _))
+    }
+
+    /// Whether every read of a schedule or a shard map succeeds.
+    pub(crate) fn serves_side_reads(&self) -> bool {
+        matches!(self, Self::Working | Self::Failing(Requests::Writes, _))
+    }
+
+    /// Whether every write of the election's record is denied.
+    pub(crate) fn denies_election_writes(&self) -> bool {
+        matches!(self, Self::Failing(Requests::All | Requests::Writes, Fault::AccessDenied))
+    }
+}
+
+pub(crate) fn is_write(call: &Call) -> bool {
+    matches!(call.operation.as_str(), "UpdateItem" | "DeleteItem" | "TransactWriteItems")
+}
