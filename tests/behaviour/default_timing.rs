@@ -12,6 +12,7 @@ pub(crate) const VALIDITY: Duration = Duration::from_secs(8);
 pub(crate) const TICK: Duration = Duration::from_millis(2);
 
 /// The lock is valid for one validity from `sent` on, not from the response.
+#[track_caller]
 pub(crate) fn assert_counts_from(lock: &Lock, sent: Instant) {
     let (left, remaining) = (VALIDITY.saturating_sub(sent.elapsed()), lock.remaining());
     assert!(remaining <= left, "valid {:?} too long", remaining.saturating_sub(left));

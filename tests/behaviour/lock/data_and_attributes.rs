@@ -2,114 +2,124 @@
 
 use std::collections::HashMap;
 
+use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Call, Fault};
-use dynamo_elector::{Elector, LockClient};
+use dynamo_elector::{Elector, ErrorKind};
 
+use super::checks::{Requests, assert_in_range, case, is_read};
 use crate::fixture::lock_user;
-use crate::support::{attribute, body, bytes, millis, number, put, raw, record, since, sleep, slow, text, within};
-
-async fn reacquire(locks: &LockClient) -> Option<Vec<u8>> {
-    let lock = within(15_000, locks.acquire("job")).await.unwrap();
-    let data = lock.data();
-    lock.release().await.unwrap();
-    data
-}
+use crate::support::{
+    attribute, body, bytes, kind, millis, number, on_updates, put, raw, record, sleep, slow, text, within,
+};
 
 #[tokio::test(start_paused = true)]
 async fn data_is_kept_across_holders() {
     let [one, two] = lock_user().pair().await;
     let lock = one.acquire("job").data("first").await.unwrap();
-    assert_eq!(lock.data().as_deref(), Some(&b"first"[..]), "right after the claim");
+    assert_eq!(lock.data(), Some("first".into()), "the holder sees the data of its claim");
     lock.release().await.unwrap();
+
     for locks in [&two, &one, &two] {
-        assert_eq!(reacquire(locks).await.as_deref(), Some(&b"first"[..]), "kept by default");
+        let lock = within(15_000, locks.acquire("job")).await.unwrap();
+        assert_eq!(lock.data(), Some("first".into()), "a claim without data keeps the record's data");
+        lock.release().await.unwrap();
     }
+
     let lock = two.acquire("job").data("second").await.unwrap();
     sleep(30_000).await;
-    assert_eq!(attribute(&one.engine, "data").await, Some(bytes("second")), "heartbeats keep it");
+    assert_eq!(attribute(&one.engine, "data").await, Some(bytes("second")), "heartbeats keep the data");
+
     lock.release().data("final").await.unwrap();
-    assert_eq!(reacquire(&one).await.as_deref(), Some(&b"final"[..]));
-    one.acquire("job").await.unwrap().release().clear_data().await.unwrap();
-    assert_eq!((reacquire(&two).await, attribute(&one.engine, "data").await), (None, None), "the data is gone");
-    one.acquire("job").data("third").await.unwrap().release().await.unwrap();
+    let lock = within(15_000, one.acquire("job")).await.unwrap();
+    assert_eq!(lock.data(), Some("final".into()), "the next holder sees the data of a release");
+    lock.release().await.unwrap();
+
+    let lock = one.acquire("job").await.unwrap();
+    lock.release().clear_data().await.unwrap();
+    let lock = within(15_000, two.acquire("job")).await.unwrap();
+    assert_eq!(lock.data(), None, "a release clears the data for the next holder");
+    lock.release().await.unwrap();
+    assert_eq!(attribute(&one.engine, "data").await, None, "a release clears the data in the table");
+
+    let lock = one.acquire("job").data("third").await.unwrap();
+    lock.release().await.unwrap();
     let lock = two.acquire("job").clear_data().await.unwrap();
-    assert_eq!((lock.data(), attribute(&one.engine, "data").await), (None, None));
+    assert_eq!(lock.data(), None, "a claim clears the data for its holder");
+    assert_eq!(attribute(&one.engine, "data").await, None, "a claim clears the data in the table");
 }
 
-/// Like dynamolock, unless it is configured to replace: a holder's checkpoint is not overwritten.
+/// `data_if_absent` does not overwrite the checkpoint of an earlier holder. The Go client, dynamolock, behaves like
+/// this by default.
 #[tokio::test(start_paused = true)]
 async fn data_if_absent_keeps_existing_data() {
     let locks = lock_user().await;
-    let from = locks.faults.calls().len();
+    let requests = Requests::from_now(&locks.faults);
     let lock = locks.acquire("job").data_if_absent("first").await.unwrap();
-    assert_eq!(lock.data().as_deref(), Some(&b"first"[..]));
+    assert_eq!(lock.data(), Some("first".into()), "a record without data gets the data");
     lock.heartbeat().data("a checkpoint").await.unwrap();
     lock.release().await.unwrap();
+
     let lock = locks.acquire("job").data_if_absent("first").await.unwrap();
     sleep(10_000).await;
-    assert_eq!(lock.data().as_deref(), Some(&b"a checkpoint"[..]));
+
+    assert_eq!(lock.data(), Some("a checkpoint".into()));
     assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("a checkpoint")));
-    assert!(
-        since(&locks.faults, from).iter().filter(|call| call.operation == "GetItem").count() <= 1,
-        "at most one additional read"
-    );
+    assert_in_range("reads for both acquisitions", requests.matching(is_read).len(), ..=1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn remove_attribute_removes_only_named_attribute() {
     let locks = lock_user().await;
-    locks
-        .acquire("job")
-        .attribute("team", text("blue"))
-        .attribute("cost", number(7))
-        .await
-        .unwrap()
-        .release()
-        .await
-        .unwrap();
+    let lock = locks.acquire("job").attribute("team", text("blue")).attribute("cost", number(7)).await.unwrap();
+    lock.release().await.unwrap();
+
     let lock = locks.acquire("job").remove_attribute("team").remove_attribute("never").await.unwrap();
+
     assert_eq!(lock.attributes().into_keys().collect::<Vec<_>>(), ["cost"]);
-    assert_eq!(attribute(&locks.engine, "team").await, None);
+    assert_eq!(attribute(&locks.engine, "team").await, None, "the attribute is removed from the table");
+
     lock.release().await.unwrap();
     let result = locks.acquire("job").remove_attribute("isReleased").await;
-    assert_eq!(crate::support::kind(result), dynamo_elector::ErrorKind::InvalidInput);
+    assert_eq!(kind(result), ErrorKind::InvalidInput, "an attribute of the protocol cannot be removed");
 }
 
-/// The next holder gets the data of a holder whose lease has expired.
 #[tokio::test(start_paused = true)]
-async fn data_of_expired_holder_is_kept() {
+async fn next_holder_gets_data_of_expired_holder() {
     let locks = lock_user().await;
     let mut item = record("v1", "1s");
     item.push(("data", bytes("a checkpoint")));
     put(&locks.engine, &item).await;
+
     let lock = within(3_000, locks.acquire("job")).await.unwrap();
-    assert_eq!(lock.data().as_deref(), Some(&b"a checkpoint"[..]));
+
+    assert_eq!(lock.data(), Some("a checkpoint".into()));
 }
 
-/// The claim was applied but its response was lost, and the retry is refused. The client still knows the content that it
-/// wrote.
+/// The claim is applied but its response is lost, so the retry is refused. The client must still know the record's
+/// content.
 #[tokio::test(start_paused = true)]
 async fn content_of_claim_is_known_after_lost_response() {
-    for lost in 1..=4 {
+    for lost_responses in 1..=4 {
+        let _case = case!(lost_responses);
         let locks = lock_user().await;
-        locks.acquire("job").attribute("older", number(1)).await.unwrap().release().await.unwrap();
-        let mut count = 0;
-        locks.faults.set(move |call| {
-            count += u32::from(call.operation == "UpdateItem");
-            if call.operation == "UpdateItem" && count <= lost { Fault::LoseResponse } else { Fault::Deliver }
-        });
-        let acquire = locks.acquire("job").data("new").attribute("team", text("blue"));
-        let lock = within(30_000, acquire).await.unwrap();
-        assert_eq!(lock.data().as_deref(), Some(&b"new"[..]), "{lost} answers lost");
+        let earlier = locks.acquire("job").attribute("older", number(1)).await.unwrap();
+        earlier.release().await.unwrap();
+        on_updates(
+            &locks.faults,
+            move |update| if update <= lost_responses { Fault::LoseResponse } else { Fault::Deliver },
+        );
+
+        let lock = within(30_000, locks.acquire("job").data("new").attribute("team", text("blue"))).await.unwrap();
+
+        assert_eq!(lock.data(), Some("new".into()));
         let attributes = lock.attributes();
-        assert_eq!(attributes.get("team"), Some(&text("blue")), "{lost} answers lost");
-        assert_eq!(attributes.get("older"), Some(&number(1)), "{lost} answers lost: {attributes:?}");
+        assert_eq!(attributes.get("team"), Some(&text("blue")), "the claim's attribute, in {attributes:?}");
+        assert_eq!(attributes.get("older"), Some(&number(1)), "the earlier holder's attribute, in {attributes:?}");
     }
 }
 
-/// One attribute of every type.
-fn all_types() -> Vec<(&'static str, AttributeValue)> {
+fn one_attribute_of_each_type() -> Vec<(&'static str, AttributeValue)> {
     let map = HashMap::from([("inside".to_owned(), number(1))]);
     vec![
         ("a-text", text("blue")),
@@ -121,34 +131,39 @@ fn all_types() -> Vec<(&'static str, AttributeValue)> {
         ("a map", AttributeValue::M(map)),
         ("texts", AttributeValue::Ss(vec!["a".into(), "b".into()])),
         ("SET", AttributeValue::Ns(vec!["7".into()])),
-        ("blobs", AttributeValue::Bs(vec![aws_sdk_dynamodb::primitives::Blob::new("x")])),
+        ("blobs", AttributeValue::Bs(vec![Blob::new("x")])),
     ]
 }
 
 #[tokio::test(start_paused = true)]
 async fn attributes_of_all_types_merge_across_holders() {
     let [one, two] = lock_user().pair().await;
-    let acquire =
-        all_types().into_iter().fold(one.acquire("job"), |acquire, (name, value)| acquire.attribute(name, value));
+    let mut acquire = one.acquire("job");
+    for (name, value) in one_attribute_of_each_type() {
+        acquire = acquire.attribute(name, value);
+    }
+
     let lock = acquire.await.unwrap();
-    let expected = all_types().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    assert_eq!(lock.attributes(), expected, "right after the claim, without the attributes of the lock itself");
+    let mut expected = one_attribute_of_each_type().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    assert_eq!(lock.attributes(), expected, "the holder sees its attributes, and none of the protocol");
     sleep(10_000).await;
     lock.release().await.unwrap();
+
     let lock = two.acquire("job").attribute("a-text", text("red")).attribute("another", number(2)).await.unwrap();
-    let mut merged = expected.clone();
-    merged.insert("a-text".into(), text("red"));
-    merged.insert("another".into(), number(2));
-    assert_eq!(lock.attributes(), merged, "replaced where it is named, kept where it is not");
-    assert_eq!(one.get("job").await.unwrap().unwrap().attributes(), &merged);
-    let raw = raw(&one.engine, "job").await.unwrap();
-    for (name, value) in &merged {
-        assert_eq!(raw.get(name), Some(value), "{name}");
+    expected.insert("a-text".into(), text("red"));
+    expected.insert("another".into(), number(2));
+    assert_eq!(lock.attributes(), expected, "a claim replaces the attributes that it names, and keeps the others");
+
+    let record = one.get("job").await.unwrap().unwrap();
+    assert_eq!(record.attributes(), &expected, "another client reads the same attributes");
+    let stored = raw(&one.engine, "job").await.unwrap();
+    for (name, value) in &expected {
+        assert_eq!(stored.get(name), Some(value), "the attribute {name:?} in the table");
     }
 }
 
 /// The names of the attributes that a request sets, removes or checks.
-fn names(call: &Call) -> Vec<String> {
+fn attribute_names(call: &Call) -> Vec<String> {
     let names = body(call)["ExpressionAttributeNames"].as_object().cloned().unwrap_or_default();
     names.values().map(|name| name.as_str().unwrap().to_owned()).collect()
 }
@@ -157,60 +172,74 @@ fn names(call: &Call) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn attributes_added_by_others_survive() {
     let locks = lock_user().await;
-    let add = async |name: &str| {
+    let add_as_other_writer = |name: &str| {
         let update = locks.engine.client().update_item().table_name("locks").key("key", text("job"));
         let update = update.update_expression("SET #n = :n").expression_attribute_names("#n", name);
-        update.expression_attribute_values(":n", text("theirs")).send().await.unwrap();
+        update.expression_attribute_values(":n", text("theirs")).send()
     };
-    locks.acquire("job").await.unwrap().release().await.unwrap();
-    add("before-the-claim").await;
-    let from = locks.faults.calls().len();
+    let earlier = locks.acquire("job").await.unwrap();
+    earlier.release().await.unwrap();
+
+    add_as_other_writer("theirs-before-claim").await.unwrap();
+    let requests = Requests::from_now(&locks.faults);
     let lock = locks.acquire("job").attribute("mine", text("mine")).await.unwrap();
-    assert_eq!(lock.attributes().len(), 2, "the claim's response contains all attributes");
-    add("while-held").await;
+    assert_eq!(lock.attributes().len(), 2, "the claim's response has all attributes: {:?}", lock.attributes());
+
+    add_as_other_writer("theirs-while-held").await.unwrap();
     lock.heartbeat().data("data").await.unwrap();
-    add("before-the-release").await;
+    add_as_other_writer("theirs-before-release").await.unwrap();
     lock.release().await.unwrap();
-    add("after-the-release").await;
-    let again = locks.acquire("job").await.unwrap();
-    assert_eq!(again.attributes().len(), 5);
-    let writes = since(&locks.faults, from);
-    assert_eq!(writes.len(), 4, "claim, heartbeat, release, claim, and no read");
-    for call in &writes {
-        assert!(names(call).iter().all(|name| !name.contains("the-") && name != "while-held"), "{call:?}");
-    }
-    let names_mine: Vec<bool> = writes.iter().map(|call| names(call).contains(&"mine".to_owned())).collect();
-    assert_eq!(names_mine, [true, false, false, false], "set by the claim, kept by the table");
+    add_as_other_writer("theirs-after-release").await.unwrap();
+    let next = locks.acquire("job").await.unwrap();
+
+    assert_eq!(next.attributes().len(), 5, "no attribute is lost: {:?}", next.attributes());
+    assert_eq!(requests.count(), 4, "claim, heartbeat, release, claim, and no read: {:?}", requests.operations());
+    requests.assert_none_matching("no request may name another writer's attribute", |call| {
+        attribute_names(call).iter().any(|name| name.contains("theirs-"))
+    });
+    let names_mine: Vec<_> = requests.all().iter().map(|call| attribute_names(call).contains(&"mine".into())).collect();
+    assert_eq!(names_mine, [true, false, false, false], "only the first claim writes the holder's attribute");
 }
 
 /// Attribute names are user text, so expressions only use placeholders for them.
 #[tokio::test(start_paused = true)]
 async fn hundred_attributes_fit_in_one_write() {
     let locks = lock_user().await;
-    let acquire =
-        (0..100).fold(locks.acquire("job"), |acquire, index| acquire.attribute(format!("a{index}"), number(index)));
+    let mut acquire = locks.acquire("job");
+    for index in 0..100 {
+        acquire = acquire.attribute(format!("a{index}"), number(index));
+    }
+
     let lock = acquire.wait_up_to(millis(1_000)).await.unwrap();
     assert_eq!(lock.attributes().len(), 100);
     lock.release().await.unwrap();
+
     let retired = locks.retire("job").await.unwrap();
-    assert!(retired.attributes().is_empty(), "one write removes them again");
+    assert!(retired.attributes().is_empty(), "`retire` must remove all attributes: {:?}", retired.attributes());
 }
 
 #[tokio::test(start_paused = true)]
 async fn replace_attributes_removes_all_previous_attributes() {
     let [one, two] = lock_user().pair().await;
-    let more = |names: &[&'static str]| names.iter().map(|name| (*name, text(name))).collect::<Vec<_>>();
-    one.acquire("job").attributes(more(&["a", "b", "c"])).await.unwrap().release().await.unwrap();
-    // This client has read the attributes, and another client then changes them. The claim removes the current ones.
-    assert_eq!(two.get("job").await.unwrap().unwrap().attributes().len(), 3);
-    one.acquire("job").attributes(more(&["d"])).await.unwrap().release().await.unwrap();
-    let lock = two.acquire("job").attributes(more(&["a", "e"])).replace_attributes().await.unwrap();
+    let named = |names: &[&'static str]| names.iter().map(|name| (*name, text(name))).collect::<Vec<_>>();
+    let lock = one.acquire("job").attributes(named(&["a", "b", "c"])).await.unwrap();
+    lock.release().await.unwrap();
+
+    // The second client reads the record before "d" is added. Its claim must remove "d" too.
+    let record = two.get("job").await.unwrap().unwrap();
+    assert_eq!(record.attributes().len(), 3, "{:?}", record.attributes());
+    let lock = one.acquire("job").attributes(named(&["d"])).await.unwrap();
+    lock.release().await.unwrap();
+    let lock = two.acquire("job").attributes(named(&["a", "e"])).replace_attributes().await.unwrap();
     assert_eq!(lock.attributes().into_keys().collect::<Vec<_>>(), ["a", "e"]);
     lock.release().await.unwrap();
+
     let lock = two.acquire("job").replace_attributes().await.unwrap();
-    assert!(lock.attributes().is_empty() && lock.data().is_none());
-    let fresh = two.acquire("other").attributes(more(&["a"])).replace_attributes().await.unwrap();
-    assert_eq!(fresh.attributes().len(), 1);
+    assert!(lock.attributes().is_empty(), "a claim without attributes must remove all: {:?}", lock.attributes());
+    assert_eq!(lock.data(), None);
+
+    let new_lock = two.acquire("other").attributes(named(&["a"])).replace_attributes().await.unwrap();
+    assert_eq!(new_lock.attributes().len(), 1, "a new record gets the claim's attribute");
 }
 
 /// A response to an earlier write with the same data does not confirm the latest call of `advertise`.
@@ -220,15 +249,17 @@ async fn last_advertised_data_wins_despite_repeated_value() {
     let leadership = Elector::builder(&locks, "job").build().unwrap().campaign().await.unwrap();
     sleep(3_000).await;
     locks.faults.set(|_| slow(1_000, 1_000));
-    for (data, pause) in [("on", 700), ("off", 300), ("on", 100)] {
+
+    for (data, pause_ms) in [("on", 700), ("off", 300), ("on", 100)] {
         leadership.advertise(data).unwrap();
-        sleep(pause).await;
+        sleep(pause_ms).await;
     }
-    // Both writes are in flight. The third value waits for one of them, and must still be written before the term ends.
+    // The first two writes are in flight. The third waits for one of them, and must be sent before the term ends.
     let view = leadership.view();
-    let resigned = tokio::spawn(async move { leadership.resign().await });
+    let resignation = tokio::spawn(async move { leadership.resign().await });
     sleep(6_000).await;
     drop(view);
-    let _ = within(20_000, resigned).await;
-    assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("on")));
+    let _ = within(20_000, resignation).await;
+
+    assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("on")), "the table has the last advertised value");
 }

@@ -1,12 +1,14 @@
-//! A client that deletes its records leaves none behind, also where a claim arrives late.
+//! A client with `delete_on_release` leaves no record behind, even if a delayed claim creates one after the release.
 
 use dynamo_elector::testing::Fault;
 
+use super::checks::{
+    Requests, assert_busy, assert_in_range, assert_released, assert_unfinished, assert_valid, case, is_read,
+};
 use crate::fixture::{TestClient, lock_user};
-use crate::operations;
 use crate::support::{claims, drop_after, millis, raw, sleep, slow};
 
-async fn deleting() -> TestClient {
+async fn deleting_client() -> TestClient {
     lock_user().with(|settings| settings.delete_on_release(true)).await
 }
 
@@ -16,90 +18,120 @@ fn on_first_claim(locks: &TestClient, fault: Fault) {
     locks.faults.set(move |call| fault.take_if(|_| claims(call)).unwrap_or(Fault::Deliver));
 }
 
+/// The first attempt of the claim is delayed. The client retries after a second, gets the lock and releases it.
 #[tokio::test(start_paused = true)]
 async fn record_of_an_attempt_that_arrives_after_the_release_is_removed() {
-    for (delay, gone_by) in [(1_500, 2_100), (3_000, 4_100), (8_000, 11_100), (45_000, 61_100)] {
-        let locks = deleting().await;
-        on_first_claim(&locks, slow(delay, 0));
-        locks.acquire("job").await.unwrap().release().await.unwrap();
-        sleep(delay - 990).await;
-        assert!(raw(&locks.engine, "job").await.is_some(), "{delay} ms: the attempt has arrived");
-        sleep(gone_by - delay).await;
-        assert_eq!(raw(&locks.engine, "job").await, None, "{delay} ms");
+    for (delay_ms, deleted_by_ms) in [(1_500, 2_100), (3_000, 4_100), (8_000, 11_100), (45_000, 61_100)] {
+        let _case = case!(delay_ms, deleted_by_ms);
+        let locks = deleting_client().await;
+        on_first_claim(&locks, slow(delay_ms, 0));
+        let lock = locks.acquire("job").await.unwrap();
+        lock.release().await.unwrap();
+
+        sleep(delay_ms - 990).await;
+        assert!(raw(&locks.engine, "job").await.is_some(), "the delayed attempt should have created a record");
+
+        sleep(deleted_by_ms - delay_ms).await;
+        assert_eq!(raw(&locks.engine, "job").await, None, "the client must delete the record of the delayed attempt");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn record_of_an_attempt_that_arrives_after_a_refusal_is_removed() {
-    let one = deleting().await;
+    let one = deleting_client().await;
     let two = one.peer(2).with(|settings| settings.delete_on_release(true)).await;
     let lock = two.acquire("job").await.unwrap();
+
     on_first_claim(&one, slow(3_000, 0));
-    assert!(one.try_acquire("job").await.unwrap().is_none());
+    assert_busy(one.try_acquire("job").await);
     lock.release().await.unwrap();
     sleep(5_000).await;
-    assert_eq!(raw(&one.engine, "job").await, None);
+
+    assert_eq!(raw(&one.engine, "job").await, None, "the client must delete the record of the delayed attempt");
 }
 
 #[tokio::test(start_paused = true)]
 async fn record_of_a_cancelled_claim_is_removed() {
     for fault in [slow(50, 0), slow(3_000, 0), slow(20_000, 0), Fault::LoseRequest] {
-        let locks = deleting().await;
-        on_first_claim(&locks, fault.clone());
-        assert!(drop_after(10, locks.acquire("job")).await.is_none());
+        let _case = case!(fault);
+        let locks = deleting_client().await;
+        on_first_claim(&locks, fault);
+        assert_unfinished(drop_after(10, locks.acquire("job")).await);
+
+        // For one lease, a released record refuses the claim in case it arrives late.
         sleep(9_000).await;
-        assert!(raw(&locks.engine, "job").await.unwrap().contains_key("isReleased"), "it refuses the claim");
+        assert_released(raw(&locks.engine, "job").await);
+
         sleep(2_000).await;
-        assert_eq!(raw(&locks.engine, "job").await, None, "{fault:?}");
+        assert_eq!(raw(&locks.engine, "job").await, None, "the record must be deleted after a lease");
         sleep(20_000).await;
-        assert_eq!(raw(&locks.engine, "job").await, None, "{fault:?}");
+        assert_eq!(raw(&locks.engine, "job").await, None, "the late claim must leave no record");
     }
 }
 
-/// Nothing has told the client that there is a copy.
+/// The network duplicates a claim that was answered in time, so the client has no reason to look for the copy's record.
 #[tokio::test(start_paused = true)]
 async fn client_does_not_wait_for_a_copy_of_its_own_claim() {
-    let locks = deleting().await;
+    let locks = deleting_client().await;
     on_first_claim(&locks, Fault::Duplicate { after: millis(500) });
-    locks.acquire("job").await.unwrap().release().await.unwrap();
+    let lock = locks.acquire("job").await.unwrap();
+    lock.release().await.unwrap();
     sleep(1_000).await;
-    assert!(raw(&locks.engine, "job").await.is_some());
-    locks.try_acquire("job").await.unwrap().expect("nobody holds it").release().await.unwrap();
-    assert_eq!(raw(&locks.engine, "job").await, None);
+    assert!(raw(&locks.engine, "job").await.is_some(), "the copy of the claim should have created a record");
+
+    let lock = locks.try_acquire("job").await.unwrap().expect("the client knows that nobody holds the copy's record");
+    lock.release().await.unwrap();
+
+    assert_eq!(raw(&locks.engine, "job").await, None, "the release deletes the record");
 }
 
+/// The first attempt of the claim is lost, so the client later looks for a record that this attempt may have created.
 #[tokio::test(start_paused = true)]
 async fn record_of_the_next_holder_is_kept() {
-    for is_same_client in [false, true] {
-        let one = deleting().await;
+    #[derive(Debug)]
+    enum NextHolder {
+        OtherClient,
+        SameClient,
+    }
+    for next_holder in [NextHolder::OtherClient, NextHolder::SameClient] {
+        let _case = case!(next_holder);
+        let one = deleting_client().await;
         let two = one.peer(2).await;
         on_first_claim(&one, Fault::LoseRequest);
-        one.acquire("job").await.unwrap().release().await.unwrap();
-        let next = if is_same_client { &one } else { &two }.acquire("job").await.unwrap();
+        let lock = one.acquire("job").await.unwrap();
+        lock.release().await.unwrap();
+
+        let next = match next_holder {
+            NextHolder::OtherClient => two.acquire("job").await.unwrap(),
+            NextHolder::SameClient => one.acquire("job").await.unwrap(),
+        };
         sleep(120_000).await;
-        assert!(next.is_valid(), "{:?}", next.end_reason());
+
+        assert_valid(&next);
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn search_for_late_claims_is_bounded() {
-    let locks = deleting().await;
-    let reads_from = |from| operations(&locks.faults, from).iter().filter(|name| *name == "GetItem").count();
-    locks.acquire("job").await.unwrap().release().await.unwrap();
+    let locks = deleting_client().await;
+    let lock = locks.acquire("job").await.unwrap();
+    lock.release().await.unwrap();
     sleep(120_000).await;
-    assert_eq!(reads_from(0), 0, "a claim that was answered in time has no copies");
+    Requests::from_start(&locks.faults)
+        .assert_none_matching("a claim that is answered in time needs no search", is_read);
 
     locks.faults.set(|call| if claims(call) { Fault::LoseRequest } else { Fault::Deliver });
     for _ in 0..300 {
-        assert!(drop_after(10, locks.acquire("job")).await.is_none());
+        assert_unfinished(drop_after(10, locks.acquire("job")).await);
         sleep(10).await;
     }
-    let from = locks.faults.calls().len();
+    let requests = Requests::from_now(&locks.faults);
     sleep(120_000).await;
-    assert!(reads_from(from) <= 30, "{} reads", reads_from(from));
-    assert_eq!(raw(&locks.engine, "job").await, None);
-    let from = locks.faults.calls().len();
+    assert_in_range("reads after 300 lost claims", requests.matching(is_read).len(), ..=30);
+    assert_eq!(raw(&locks.engine, "job").await, None, "the record must be deleted");
+
+    let requests = Requests::from_now(&locks.faults);
     sleep(120_000).await;
-    assert_eq!(reads_from(from), 0);
+    requests.assert_none_matching("the search must have ended", is_read);
 }

@@ -2,176 +2,229 @@
 
 use std::time::Duration;
 
+use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{Embedded, Error, ErrorKind, LeaseFormat, LockRecord};
 use futures::{Stream, StreamExt};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
-use crate::fixture::{admin, fence_record};
-use crate::operations;
-use crate::support::{body, delete, kind, millis, number, put, record, since, sleep, text};
+use super::checks::{Requests, assert_busy, assert_in_range, case};
+use crate::fixture::{admin, fence_record, lock_user};
+use crate::support::{body, cut, delete, kind, millis, number, put, record, seconds, sleep, text};
+
+#[track_caller]
+fn assert_expired(record: &LockRecord) {
+    assert!(record.is_expired(), "the record should count as expired: {record:?}");
+}
+
+#[track_caller]
+fn assert_not_expired(record: &LockRecord) {
+    assert!(!record.is_expired(), "the record should not count as expired: {record:?}");
+}
 
 #[tokio::test(start_paused = true)]
 async fn get_returns_all_fields_with_one_consistent_read() {
     let [one, two] = admin().pair().await;
-    assert!(two.get("job").await.unwrap().is_none(), "there is no record");
+    let absent = two.get("job").await.unwrap();
+    assert!(absent.is_none(), "there should be no record yet: {absent:?}");
     let lock = one.acquire("job").data("payload").attribute("team", text("blue")).await.unwrap();
-    let from = two.faults.calls().len();
+
+    let requests = Requests::from_now(&two.faults);
     let record = two.get("job").await.unwrap().unwrap();
-    let calls = since(&two.faults, from);
-    assert_eq!((calls.len(), &body(&calls[0])["ConsistentRead"]), (1, &true.into()));
-    assert_eq!((record.key().partition(), record.owner()), ("job", "node-1"));
-    assert_eq!((record.data(), record.fencing_token()), (Some(&b"payload"[..]), Some(1)));
-    assert_eq!((record.lease(), record.heartbeat()), (Duration::from_secs(10), Some(millis(2_500))));
+
+    assert_eq!(requests.count(), 1, "`get` sends one request: {:?}", requests.operations());
+    assert_eq!(body(&requests.all()[0])["ConsistentRead"], true, "`get` reads with strong consistency");
+    assert_eq!(record.key().partition(), "job");
+    assert_eq!(record.owner(), "node-1");
+    assert_eq!(record.data(), Some(&b"payload"[..]));
+    assert_eq!(record.fencing_token(), Some(1), "the fencing token");
+    assert_eq!(record.lease(), seconds(10), "the lease");
+    assert_eq!(record.heartbeat(), Some(millis(2_500)), "the heartbeat interval");
     assert_eq!(record.attributes().iter().collect::<Vec<_>>(), [(&"team".to_owned(), &text("blue"))]);
-    assert!(record.acquired_at().is_some_and(|at| at.starts_with("1970-01-01T00:00:")), "{:?}", record.acquired_at());
-    assert_eq!((record.lease_format(), record.is_released()), (LeaseFormat::GoDuration, false));
-    assert_eq!(record.unchanged_for(), Duration::ZERO);
-    let version = record.version().to_owned();
+    let acquired_at = record.acquired_at().unwrap();
+    assert!(acquired_at.starts_with("1970-01-01T00:00:"), "the simulated clock starts in 1970: {acquired_at}");
+    assert_eq!(record.lease_format(), LeaseFormat::GoDuration);
+    assert!(!record.is_released(), "the record of a held lock is marked as released: {record:?}");
+    assert_eq!(record.unchanged_for(), Duration::ZERO, "the client sees this version for the first time");
+
     lock.heartbeat().await.unwrap();
-    assert_ne!(two.get("job").await.unwrap().unwrap().version(), version, "every write changes the version");
+    let renewed = two.get("job").await.unwrap().unwrap();
+    assert_ne!(renewed.version(), record.version(), "every write changes the version");
+
     lock.release().await.unwrap();
     let released = two.get("job").await.unwrap().unwrap();
-    assert!(released.is_released() && released.is_expired());
+    assert!(released.is_released(), "the record should be marked as released: {released:?}");
+    assert_expired(&released);
 }
 
-/// The upstream clients show every lock of another client as expired.
+/// The Java and Go clients show every lock of another client as expired.
 #[tokio::test(start_paused = true)]
 async fn renewed_third_party_lock_is_not_expired() {
     let locks = admin().await;
-    for number in 0..20 {
-        put(&locks.engine, &record(&format!("go-{number}"), "4s")).await;
-        let record = locks.get("job").await.unwrap().unwrap();
-        assert!(!record.is_expired() && record.unchanged_for().is_zero(), "heartbeat {number}");
+    for heartbeat in 0..20 {
+        let _case = case!(heartbeat);
+        put(&locks.engine, &record(&format!("go-{heartbeat}"), "4s")).await;
+        let just_renewed = locks.get("job").await.unwrap().unwrap();
+        assert_not_expired(&just_renewed);
+        assert_eq!(just_renewed.unchanged_for(), Duration::ZERO, "a new version restarts `unchanged_for`");
+
         sleep(3_000).await;
-        let record = locks.get("job").await.unwrap().unwrap();
-        assert!(!record.is_expired(), "heartbeat {number}");
-        assert_eq!(record.unchanged_for(), millis(3_000), "counted from the first read");
+        let unchanged = locks.get("job").await.unwrap().unwrap();
+        assert_not_expired(&unchanged);
+        assert_eq!(unchanged.unchanged_for(), millis(3_000), "`unchanged_for` counts from the first read");
     }
-    // The holder stops. A third-party lease counts a quarter longer, because such a client keeps no margin itself.
-    let start = Instant::now();
+
+    // The holder stops. A third-party lease counts a quarter longer, because such a client keeps no safety margin.
+    let last_heartbeat = Instant::now();
     put(&locks.engine, &record("go-last", "4s")).await;
     locks.get("job").await.unwrap();
-    for (at, expired) in [(4_000, false), (4_999, false), (5_000, true), (60_000, true)] {
-        tokio::time::sleep_until(start + millis(at)).await;
-        assert_eq!(locks.get("job").await.unwrap().unwrap().is_expired(), expired, "at {at} ms");
+    for (after_ms, is_expired) in [(4_000, false), (4_999, false), (5_000, true), (60_000, true)] {
+        sleep_until(last_heartbeat + millis(after_ms)).await;
+        let record = locks.get("job").await.unwrap().unwrap();
+        assert_eq!(record.is_expired(), is_expired, "`is_expired`, {after_ms} ms after the last heartbeat");
     }
-    let fresh = locks.peer(2).await;
-    assert!(
-        !fresh.get("job").await.unwrap().unwrap().is_expired(),
-        "after its first read a client cannot know the age of the heartbeat"
-    );
-    // R12: reads and takeovers share the client's observations.
+
+    // A new client cannot know from its first read how old the last heartbeat is.
+    let new_client = locks.peer(2).await;
+    assert_not_expired(&new_client.get("job").await.unwrap().unwrap());
+
+    // R12: a try uses what `get` has observed, so only the first client can take over immediately.
     let taken_over = locks.try_acquire("job").await.unwrap();
-    assert!(taken_over.is_some());
-    assert!(fresh.try_acquire("job").await.unwrap().is_none());
+    assert!(taken_over.is_some(), "the client has seen the lease expire, so its try must take over");
+    assert_busy(new_client.try_acquire("job").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_expired_after_its_recorded_lease() {
     let [one, two] = admin().pair().await;
     let lock = one.acquire("job").await.unwrap();
-    lock.set_lease(Duration::from_secs(60)).await.unwrap();
-    one.faults.set(|_| Fault::LoseRequest);
-    assert!(!two.get("job").await.unwrap().unwrap().is_expired());
+    lock.set_lease(seconds(60)).await.unwrap();
+    cut(&one.faults);
+
+    assert_not_expired(&two.get("job").await.unwrap().unwrap());
     sleep(59_999).await;
-    assert!(!two.get("job").await.unwrap().unwrap().is_expired());
+    assert_not_expired(&two.get("job").await.unwrap().unwrap());
     sleep(1).await;
-    assert!(two.get("job").await.unwrap().unwrap().is_expired());
+    assert_expired(&two.get("job").await.unwrap().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
 async fn read_failures_report_their_cause() {
     let locks = admin().await;
-    for (fault, expected) in [
-        (Fault::AccessDenied, ErrorKind::AccessDenied),
-        (Fault::Throttle, ErrorKind::Throttled),
-        (Fault::ServerError, ErrorKind::Unavailable),
-        (Fault::LoseRequest, ErrorKind::Unavailable),
+    for (fault, expected, limit_ms) in [
+        (Fault::AccessDenied, ErrorKind::AccessDenied, 2_001),
+        (Fault::Throttle, ErrorKind::Throttled, 2_001),
+        (Fault::ServerError, ErrorKind::Unavailable, 2_001),
+        // The store may only be slow, so the client waits as long as a response could still be useful to a leader.
+        (Fault::LoseRequest, ErrorKind::Unavailable, 8_001),
     ] {
-        let injected = fault.clone();
-        locks.faults.set(move |_| injected.clone());
+        let _case = case!(fault);
+        locks.faults.set(move |_| fault.clone());
+
         let start = Instant::now();
-        assert_eq!(kind(locks.get("job").await), expected, "{fault:?}");
-        // The client waits for a response as long as it could still be useful to a leader, because a store may be slow.
-        let bound = if fault == Fault::LoseRequest { 8_001 } else { 2_001 };
-        assert!(start.elapsed() <= millis(bound), "{fault:?}: {:?}", start.elapsed());
+        let result = locks.get("job").await;
+
+        assert_eq!(kind(result), expected);
+        assert_in_range("time until the error", start.elapsed(), ..=millis(limit_ms));
     }
 }
 
-async fn collect(stream: impl Stream<Item = Result<LockRecord, Error>>) -> (Vec<LockRecord>, Vec<Error>) {
-    let all: Vec<_> = stream.collect().await;
-    let (good, bad): (Vec<_>, Vec<_>) = all.into_iter().partition(Result::is_ok);
-    (good.into_iter().map(Result::unwrap).collect(), bad.into_iter().map(Result::unwrap_err).collect())
+async fn records_and_errors(listing: impl Stream<Item = Result<LockRecord, Error>>) -> (Vec<LockRecord>, Vec<Error>) {
+    let mut records = Vec::new();
+    let mut errors = Vec::new();
+    for result in listing.collect::<Vec<_>>().await {
+        match result {
+            Ok(record) => records.push(record),
+            Err(error) => errors.push(error),
+        }
+    }
+    (records, errors)
 }
 
-async fn fill(engine: &Embedded, count: usize) {
+/// The record of a third-party client under `key`.
+fn record_with_key(key: &str, version: &str, lease: &str) -> Vec<(&'static str, AttributeValue)> {
+    let mut item = record(version, lease);
+    item[0] = ("key", text(key));
+    item
+}
+
+/// Puts the records `job-0000`, `job-0001` and so on.
+async fn put_records(engine: &Embedded, count: usize) {
     for index in 0..count {
-        let mut item = record(&format!("v{index}"), "10s");
-        item[0].1 = text(&format!("job-{index:04}"));
-        put(engine, &item).await;
+        put(engine, &record_with_key(&format!("job-{index:04}"), &format!("v{index}"), "10s")).await;
     }
 }
 
-/// One malformed record must not hide the others, as it does in the upstream clients.
+/// In the Java and Go clients, one malformed record hides all other records.
 #[tokio::test(start_paused = true)]
 async fn listing_returns_every_lock_once_despite_malformed_records() {
     let locks = admin().with(fence_record).await;
-    fill(&locks.engine, 620).await;
+    put_records(&locks.engine, 620).await;
     put(&locks.engine, &[("key", text("not-a-lock")), ("precious", text("data"))]).await;
-    let mut malformed = record("v1", "1d");
-    malformed[0].1 = text("odd-lease");
-    put(&locks.engine, &malformed).await;
-    let lock = locks.acquire("mine").await.unwrap();
-    let from = locks.faults.calls().len();
-    let (records, errors) = collect(locks.list()).await;
-    assert_eq!(operations(&locks.faults, from), ["Scan", "Scan", "Scan"], "624 items, the fence record included");
+    put(&locks.engine, &record_with_key("odd-lease", "v1", "1d")).await;
+    let _lock = locks.acquire("mine").await.unwrap();
+
+    let requests = Requests::from_now(&locks.faults);
+    let (records, errors) = records_and_errors(locks.list()).await;
+
+    assert_eq!(requests.operations(), ["Scan", "Scan", "Scan"], "624 items, with the fence record, are three pages");
     let mut keys: Vec<_> = records.iter().map(|record| record.key().partition().to_owned()).collect();
     keys.sort();
     let mut expected: Vec<_> = (0..620).map(|index| format!("job-{index:04}")).collect();
     expected.push("mine".into());
-    assert_eq!(keys, expected, "each lock once, and no fence record");
-    assert_eq!(errors.len(), 2, "{errors:?}");
+    assert_eq!(keys, expected, "the listing has each lock once, and no fence record");
+
+    assert_eq!(errors.len(), 2, "one error per malformed record: {errors:?}");
     for key in ["not-a-lock", "odd-lease"] {
         let names_key = |error: &&Error| error.kind() == ErrorKind::MalformedRecord && error.to_string().contains(key);
-        assert_eq!(errors.iter().filter(names_key).count(), 1, "{key}: {errors:?}");
+        assert_eq!(errors.iter().filter(names_key).count(), 1, "one error must name {key}: {errors:?}");
     }
-    drop(lock);
 }
 
 #[tokio::test(start_paused = true)]
 async fn listing_loads_pages_on_demand_until_an_error() {
     let locks = admin().await;
-    fill(&locks.engine, 600).await;
-    let from = locks.faults.calls().len();
+    put_records(&locks.engine, 600).await;
+
+    let requests = Requests::from_now(&locks.faults);
     let mut listing = locks.list();
-    assert_eq!(locks.faults.calls().len(), from, "a listing that is not polled sends nothing");
+    requests.assert_none();
+
     for _ in 0..250 {
         listing.next().await.unwrap().unwrap();
     }
     sleep(1_000).await;
-    assert_eq!(operations(&locks.faults, from), ["Scan"], "one page for 250");
+    assert_eq!(requests.operations(), ["Scan"], "the first 250 records need only the first page");
+
     locks.faults.set(|_| Fault::AccessDenied);
-    let failed = listing.next().await.unwrap();
-    assert_eq!(kind(failed), ErrorKind::AccessDenied);
+    assert_eq!(kind(listing.next().await.unwrap()), ErrorKind::AccessDenied);
     locks.faults.set(|_| Fault::Deliver);
-    assert!(listing.next().await.is_none(), "the error ends the listing");
+    let after_error = listing.next().await;
+    assert!(after_error.is_none(), "the error must end the listing, but it continues with {after_error:?}");
+
     assert_eq!(locks.list().count().await, 600, "another listing starts at the beginning");
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_of_empty_table_is_empty() {
     let locks = admin().await;
+
     assert_eq!(locks.list().count().await, 0);
 }
 
-/// A listing includes what the client has observed of a lock before.
 #[tokio::test(start_paused = true)]
 async fn listing_shows_expiry_from_earlier_observations() {
     let locks = admin().await;
-    fill(&locks.engine, 2).await;
+    put_records(&locks.engine, 2).await;
     locks.get("job-0001").await.unwrap();
     sleep(60_000).await;
-    let (records, _) = collect(locks.list()).await;
-    let expired: Vec<bool> = records.iter().map(LockRecord::is_expired).collect();
-    let index = records.iter().position(|record| record.key().partition() == "job-0001").unwrap();
-    assert!(expired[index] && !expired[1 - index], "{records:?}");
+
+    let (records, _) = records_and_errors(locks.list()).await;
+
+    let read_before = records.iter().find(|record| record.key().partition() == "job-0001").unwrap();
+    let never_read = records.iter().find(|record| record.key().partition() == "job-0000").unwrap();
+    assert_expired(read_before);
+    assert_not_expired(never_read);
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,55 +236,63 @@ async fn partition_is_listed_in_sort_key_order() {
         put(&locks.engine, &item).await;
     }
     put(&locks.engine, &[("key", text("job")), ("part", text("150-odd")), ("x", number(1))]).await;
-    let other = locks.acquire(("other", "000")).await.unwrap();
-    let from = locks.faults.calls().len();
-    let all: Vec<_> = locks.list_partition("job").collect().await;
-    assert_eq!(operations(&locks.faults, from), ["Query", "Query"]);
-    assert_eq!(
-        all[151].as_ref().unwrap_err().kind(),
-        ErrorKind::MalformedRecord,
-        "the error is at the position of its record"
-    );
-    let order: Vec<_> = all.iter().flatten().map(|record| record.key().sort_value().unwrap().to_owned()).collect();
+    let _lock_in_other_partition = locks.acquire(("other", "000")).await.unwrap();
+
+    let requests = Requests::from_now(&locks.faults);
+    let listed: Vec<_> = locks.list_partition("job").collect().await;
+
+    assert_eq!(requests.operations(), ["Query", "Query"]);
+    let error = listed[151].as_ref().expect_err("the error must be at the position of the malformed record");
+    assert_eq!(error.kind(), ErrorKind::MalformedRecord);
+    let order: Vec<_> = listed.iter().flatten().map(|record| record.key().sort_value().unwrap().to_owned()).collect();
     assert_eq!(order, (0..300).map(|index| format!("{index:03}")).collect::<Vec<_>>());
-    assert_eq!(locks.list_partition("other").count().await, 1);
-    assert_eq!(locks.list_partition("nothing").count().await, 0);
+
+    assert_eq!(locks.list_partition("other").count().await, 1, "the other partition");
+    assert_eq!(locks.list_partition("nothing").count().await, 0, "a partition without records");
     assert_eq!(locks.list().count().await, 302, "all partitions, without the fence record");
-    drop(other);
 }
 
-/// Without a sort key, a partition has at most one record.
 #[tokio::test(start_paused = true)]
-async fn partition_without_sort_keys_has_one_record() {
+async fn partition_without_sort_keys_has_at_most_one_record() {
     let locks = admin().await;
-    fill(&locks.engine, 3).await;
-    let (records, errors) = collect(locks.list_partition("job-0001")).await;
-    assert_eq!((records.len(), errors.len()), (1, 0));
+    put_records(&locks.engine, 3).await;
+
+    let (records, errors) = records_and_errors(locks.list_partition("job-0001")).await;
+    assert_eq!(records.len(), 1, "{records:?}");
+    assert!(errors.is_empty(), "{errors:?}");
+
     delete(&locks.engine, "job-0001").await;
-    assert_eq!(locks.list_partition("job-0001").count().await, 0);
+    assert_eq!(locks.list_partition("job-0001").count().await, 0, "the partition's only record is deleted");
 }
 
-/// An invalid key is rejected without a request.
 #[tokio::test(start_paused = true)]
 async fn invalid_partition_is_rejected_without_request() {
     let locks = admin().await;
-    let from = locks.faults.calls().len();
+    let requests = Requests::from_now(&locks.faults);
+
     for partition in [String::new(), "k".repeat(2_043), "a\tb".into()] {
-        let all: Vec<_> = locks.list_partition(partition).collect().await;
-        assert_eq!(all.len(), 1);
-        assert_eq!(all[0].as_ref().unwrap_err().kind(), ErrorKind::InvalidInput, "{all:?}");
+        let _case = case!(partition);
+        let mut listed: Vec<_> = locks.list_partition(partition).collect().await;
+        assert_eq!(listed.len(), 1, "the error is the listing's only item: {listed:?}");
+        assert_eq!(kind(listed.remove(0)), ErrorKind::InvalidInput);
     }
-    assert_eq!(locks.faults.calls().len(), from);
+
+    requests.assert_none();
 }
 
+/// DynamoDB may add members to its responses. But a response that has only unknown members at its top level may come
+/// from a proxy, so the client rejects it.
 #[tokio::test(start_paused = true)]
 async fn unknown_members_of_responses_are_ignored() {
-    let locks = crate::fixture::lock_user().await;
-    for (body, is_accepted) in [
-        (r#"{"New":{"a":["}"]},"ConsumedCapacity":{},"Newer":1}"#, true),
-        (r#"{"proxy":{"ConsumedCapacity":{}}}"#, false),
-    ] {
-        locks.faults.set(move |_| Fault::Respond { status: 200, body: body.into() });
-        assert_eq!(locks.get("job").await.is_ok(), is_accepted, "{body}");
-    }
+    let locks = lock_user().await;
+    let respond_with =
+        |body: &'static str| locks.faults.set(move |_| Fault::Respond { status: 200, body: body.into() });
+
+    respond_with(r#"{"New":{"a":["}"]},"ConsumedCapacity":{},"Newer":1}"#);
+    let result = locks.get("job").await;
+    assert!(result.is_ok(), "a response with unknown members must be accepted: {result:?}");
+
+    respond_with(r#"{"proxy":{"ConsumedCapacity":{}}}"#);
+    let result = locks.get("job").await;
+    assert!(result.is_err(), "a known member inside an unknown one must not count: {result:?}");
 }
