@@ -1,81 +1,146 @@
 //! No record stays held by a client that has given it up.
 
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{Elector, ReleaseOutcome};
+use dynamo_elector::{Elector, ReleaseOutcome, ShutdownReport};
 
 use crate::fixture::{candidate, lock_user};
-use crate::support::{Idle, claims, raw, sleep, slow, within};
+use crate::lock::checks::{assert_acquired, assert_not_released, assert_released, case};
+use crate::support::{Idle, claims, cut, raw, seconds, sleep, slow, within};
 
+#[track_caller]
+fn assert_all_released(report: &ShutdownReport) {
+    assert_eq!(report.unreleased().count(), 0, "the shutdown left a record held: {report:?}");
+}
+
+/// The key has no record yet, so the claim that the client has abandoned would create one.
 #[tokio::test(start_paused = true)]
-async fn creating_claim_that_arrives_after_its_release_holds_nothing() {
-    for delay in [50, 3_000, 60_000] {
-        for how in ["shutdown", "drop", "election", "deleting"] {
-            let one = lock_user().with(|settings| settings.delete_on_release(how == "deleting")).await;
-            one.faults.set(move |call| if claims(call) { slow(delay, 0) } else { Fault::Deliver });
-            let _service =
-                (how == "election").then(|| Elector::builder(&one, "job").build().unwrap().start(Idle).unwrap());
-            let waiting = (how != "election").then(|| tokio::spawn(one.acquire("job").into_future()));
-            sleep(10).await;
-            if how == "drop" {
-                waiting.unwrap().abort();
-            } else {
-                assert_eq!(within(100, one.shutdown()).await.unreleased().count(), 0);
+async fn first_claim_that_arrives_after_its_release_does_not_block_the_lock() {
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum Abandon {
+        Shutdown,
+        DropAcquisition,
+        ShutdownOfCandidate,
+        ShutdownWithDeleteOnRelease,
+    }
+    for delay_ms in [50, 3_000, 60_000] {
+        for abandon in [
+            Abandon::Shutdown,
+            Abandon::DropAcquisition,
+            Abandon::ShutdownOfCandidate,
+            Abandon::ShutdownWithDeleteOnRelease,
+        ] {
+            let _case = case!(abandon, delay_ms);
+            let deletes = abandon == Abandon::ShutdownWithDeleteOnRelease;
+            let one = lock_user().with(|settings| settings.delete_on_release(deletes)).await;
+            one.faults.set(move |call| if claims(call) { slow(delay_ms, 0) } else { Fault::Deliver });
+
+            let _service;
+            match abandon {
+                Abandon::Shutdown | Abandon::ShutdownWithDeleteOnRelease => {
+                    tokio::spawn(one.acquire("job").into_future());
+                    sleep(10).await;
+                    assert_all_released(&within(100, one.shutdown()).await);
+                }
+                Abandon::DropAcquisition => {
+                    let acquisition = tokio::spawn(one.acquire("job").into_future());
+                    sleep(10).await;
+                    acquisition.abort();
+                }
+                Abandon::ShutdownOfCandidate => {
+                    _service = Elector::builder(&one, "job").build().unwrap().start(Idle).unwrap();
+                    sleep(10).await;
+                    assert_all_released(&within(100, one.shutdown()).await);
+                }
             }
-            sleep(delay + 100).await;
+            sleep(delay_ms + 100).await;
+
             let next = one.peer(2).await;
-            let lock = next.try_acquire("job").await.unwrap().unwrap_or_else(|| panic!("{how}, {delay} ms: held"));
-            assert!(how == "deleting" || lock.fencing_token().is_ok(), "{how}");
+            let lock = next.try_acquire("job").await.unwrap().expect("the late claim must not hold the lock");
+            if !deletes {
+                lock.fencing_token().expect("the next holder must get a fencing token");
+            }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_reports_and_retries_claim_that_it_could_not_take_back() {
+async fn shutdown_reports_and_retries_claim_that_it_could_not_release() {
     let [one, two] = lock_user().pair().await;
     one.faults.set(|call| if claims(call) { Fault::LoseResponse } else { Fault::Deliver });
-    let _waiting = tokio::spawn(one.acquire("job").into_future());
+    let _acquisition = tokio::spawn(one.acquire("job").into_future());
     sleep(10).await;
+
     one.faults.set(|_| Fault::ConnectError);
-    assert_eq!(one.shutdown().await.unreleased().count(), 1);
+    let report = one.shutdown().await;
+    assert_eq!(report.unreleased().count(), 1, "the shutdown must report the unreleased claim: {report:?}");
+
     one.faults.set(|_| Fault::Deliver);
-    assert_eq!(one.shutdown().await.unreleased().count(), 0);
-    assert!(two.try_acquire("job").await.unwrap().is_some());
+    assert_all_released(&one.shutdown().await);
+    assert_acquired(two.try_acquire("job").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn expired_lock_is_released_when_its_user_gives_it_up() {
-    for how in ["release", "drop", "suspend"] {
+    #[derive(Debug)]
+    enum Expiry {
+        TimePasses,
+        Suspend,
+    }
+    #[derive(Debug)]
+    enum GiveUp {
+        ReleaseWithData,
+        Drop,
+    }
+    for (expiry, give_up, expected_data) in [
+        (Expiry::TimePasses, GiveUp::ReleaseWithData, Some("last".into())),
+        (Expiry::TimePasses, GiveUp::Drop, None),
+        (Expiry::Suspend, GiveUp::ReleaseWithData, Some("last".into())),
+    ] {
+        let _case = case!(expiry, give_up);
         let one = lock_user().with(|settings| settings.heartbeats(false)).await;
         let lock = one.acquire("job").await.unwrap();
-        if how == "suspend" {
-            one.suspend(std::time::Duration::from_secs(60));
-        } else {
-            sleep(60_000).await;
+        match expiry {
+            Expiry::TimePasses => sleep(60_000).await,
+            Expiry::Suspend => one.suspend(seconds(60)),
         }
-        assert!(!raw(&one.engine, "job").await.unwrap().contains_key("isReleased"), "its user may still act");
-        if how == "drop" {
-            drop(lock);
-            one.shutdown().await;
-        } else {
-            assert_eq!(lock.release().data("last").await.unwrap(), ReleaseOutcome::Released, "{how}");
+        // The client must not release the lock by itself, because the user may not have noticed the expiry.
+        assert_not_released(raw(&one.engine, "job").await);
+
+        match give_up {
+            GiveUp::ReleaseWithData => assert_eq!(lock.release().data("last").await.unwrap(), ReleaseOutcome::Released),
+            GiveUp::Drop => {
+                drop(lock);
+                one.shutdown().await;
+            }
         }
+
         let two = one.peer(2).await;
-        let next = two.try_acquire("job").await.unwrap().unwrap();
-        assert_eq!((next.fencing_token().unwrap(), next.data().is_some()), (2, how != "drop"));
+        let next = two.try_acquire("job").await.unwrap().expect("the record must be released");
+        assert_eq!(next.fencing_token().unwrap(), 2, "the next holder gets the next fencing token");
+        assert_eq!(next.data(), expected_data);
     }
 }
 
+/// A view of the leadership stands for work that may still be running.
 #[tokio::test(start_paused = true)]
-async fn expired_leadership_is_released_by_resign_unless_work_goes_on() {
-    for works in [false, true] {
+async fn resign_releases_expired_leadership_unless_a_view_exists() {
+    for has_view in [false, true] {
+        let _case = case!(has_view);
         let locks = candidate().await;
         let leadership = Elector::builder(&locks, "job").build().unwrap().campaign().await.unwrap();
-        let _view = works.then(|| leadership.view());
-        locks.faults.set(|_| Fault::LoseRequest);
+        let _view = has_view.then(|| leadership.view());
+        cut(&locks.faults);
         sleep(60_000).await;
         locks.faults.set(|_| Fault::Deliver);
+
         let outcome = within(100, leadership.resign()).await;
-        assert_eq!(outcome, if works { ReleaseOutcome::Expired } else { ReleaseOutcome::Released });
-        assert_eq!(raw(&locks.engine, "job").await.unwrap().contains_key("isReleased"), !works);
+
+        if has_view {
+            assert_eq!(outcome, ReleaseOutcome::Expired);
+            assert_not_released(raw(&locks.engine, "job").await);
+        } else {
+            assert_eq!(outcome, ReleaseOutcome::Released);
+            assert_released(raw(&locks.engine, "job").await);
+        }
     }
 }

@@ -1,35 +1,43 @@
 //! Shutting down a client: all locks at once, despite failures, and repeatedly.
 
 use std::collections::BTreeSet;
-use std::future::IntoFuture;
+use std::future::{IntoFuture, pending};
 
-use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, EndReason, ErrorKind, Lock, LockClient, ReleaseOutcome};
-use futures::StreamExt;
-use tokio::time::{Instant, timeout};
+use dynamo_elector::testing::Fault;
+use dynamo_elector::{Elector, EndReason, Error, ErrorKind, Lock, LockClient, ReleaseOutcome, ShutdownReport};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::default_timing::VALIDITY;
 use crate::fixture::lock_user;
+use crate::lock::checks::{
+    Requests, assert_cancelled, assert_holds_nothing, assert_in_range, assert_invalid, assert_not_released,
+    assert_released, assert_unfinished, assert_valid, case, is_update,
+};
 use crate::support::{
-    attribute, bytes, cut, is_release, key_of, kind, millis, raw, seconds, since, sleep, slow, within,
+    attribute, bytes, cut, drop_after, is_release, key_of, kind, millis, raw, seconds, sleep, slow, within,
 };
 
-async fn hold_all(locks: &LockClient, count: usize) -> Vec<Lock> {
-    let keys = futures::stream::iter((0..count).map(|index| locks.acquire(format!("job-{index:03}")).into_future()));
-    keys.buffer_unordered(count).map(Result::unwrap).collect().await
+/// Acquires the locks `job-000`, `job-001` and so on.
+async fn acquire_concurrently(locks: &LockClient, count: usize) -> Result<Vec<Lock>, Error> {
+    let acquisitions = (0..count).map(|index| locks.acquire(format!("job-{index:03}")).into_future());
+    futures::stream::iter(acquisitions).buffer_unordered(count).try_collect().await
 }
 
-async fn is_released(engine: &Embedded, key: &str) -> bool {
-    raw(engine, key).await.unwrap().contains_key("isReleased")
+fn spawn_shutdown(locks: &LockClient) -> JoinHandle<ShutdownReport> {
+    let locks = locks.clone();
+    tokio::spawn(async move { locks.shutdown().await })
 }
 
-/// Of a hundred locks, ten are refused in one of two ways and ten hang. The other eighty do not wait for them.
+/// Of a hundred releases, ten get a server error, five are denied and five hang. The other eighty do not wait for them.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn shutdown_continues_after_failed_release() {
     let locks = lock_user().await;
-    let held = hold_all(&locks, 100).await;
+    let held = acquire_concurrently(&locks, 100).await.unwrap();
     sleep(5_000).await;
+    let release_fails = |key: &str| key.ends_with('3') || key.ends_with('7');
     locks.faults.set(|call| match key_of(call).as_str() {
         _ if !is_release(call) => Fault::Deliver,
         key if key.ends_with('3') => Fault::ServerError,
@@ -37,40 +45,52 @@ async fn shutdown_continues_after_failed_release() {
         key if key.ends_with('7') => Fault::LoseRequest,
         _ => slow(10, 10),
     });
-    let (client, start) = (locks.clone(), Instant::now());
-    let shutdown = tokio::spawn(async move { client.shutdown().await });
+
+    let start = Instant::now();
+    let shutdown = spawn_shutdown(&locks);
     sleep(100).await;
-    let is_stuck = |key: &str| key.ends_with('3') || key.ends_with('7');
     for lock in &held {
         let key = lock.key().partition();
-        assert!(!lock.is_valid() && lock.token().is_cancelled(), "{key}: the lock has ended");
+        let _case = case!(key);
+        assert_invalid(lock);
+        assert_cancelled(lock);
         assert_eq!(lock.end_reason(), Some(EndReason::ShutDown));
-        assert_eq!(is_released(&locks.engine, key).await, !is_stuck(key), "{key}: the others are released at once");
+        if release_fails(key) {
+            assert_not_released(raw(&locks.engine, key).await);
+        } else {
+            assert_released(raw(&locks.engine, key).await);
+        }
     }
-    let report = within(30_000, shutdown).await.unwrap();
+
     // A release is retried until the lease ends, ten seconds after the last heartbeat. The last attempt may run to its
     // timeout.
-    assert!(start.elapsed() <= millis(12_100), "{:?}", start.elapsed());
-    assert_eq!(report.locks.len(), 100);
+    let report = within(30_000, shutdown).await.unwrap();
+    assert_in_range("duration of the shutdown", start.elapsed(), ..=millis(12_100));
+    assert_eq!(report.locks.len(), 100, "the report has every lock");
     let unreleased: BTreeSet<String> = report.unreleased().map(|key| key.partition().to_owned()).collect();
-    let expected = (0..100).map(|index| format!("job-{index:03}")).filter(|key| is_stuck(key)).collect();
+    let expected = (0..100).map(|index| format!("job-{index:03}")).filter(|key| release_fails(key)).collect();
     assert_eq!(unreleased, expected);
+    assert_eq!(unreleased.len(), 20, "the unreleased locks");
     let unknown = report.locks.iter().filter(|(_, outcome)| *outcome == ReleaseOutcome::Unknown).count();
-    assert_eq!((unreleased.len(), unknown), (20, 20));
+    assert_eq!(unknown, 20, "each failed release has the outcome `Unknown`: {report:?}");
 
-    let again = within(15_000, locks.shutdown()).await;
-    assert_eq!(again.unreleased().count(), 20, "releases still fail, and the report says so");
+    let report = within(15_000, locks.shutdown()).await;
+    assert_eq!(report.unreleased().count(), 20, "a second shutdown reports the releases that still fail");
+
     locks.faults.set(|_| Fault::Deliver);
-    let from = locks.faults.calls().len();
-    let after = within(1_000, locks.shutdown()).await;
-    assert_eq!((after.locks.len(), after.unreleased().count()), (100, 0), "{after:?}");
-    assert_eq!(since(&locks.faults, from).len(), 20, "one request for each unreleased lock");
+    let requests = Requests::from_now(&locks.faults);
+    let report = within(1_000, locks.shutdown()).await;
+    assert_eq!(report.locks.len(), 100, "the report has every lock");
+    assert_eq!(report.unreleased().count(), 0, "a shutdown after the recovery releases the rest: {report:?}");
+    assert_eq!(requests.count(), 20, "one request per unreleased lock");
     for key in unreleased {
-        assert!(is_released(&locks.engine, &key).await, "{key}: released in the table");
+        assert_released(raw(&locks.engine, &key).await);
     }
-    let from = locks.faults.calls().len();
-    assert_eq!(within(1, locks.shutdown()).await.unreleased().count(), 0);
-    assert_eq!(locks.faults.calls().len(), from, "there is nothing left to release");
+
+    let requests = Requests::from_now(&locks.faults);
+    let report = within(1, locks.shutdown()).await;
+    assert_eq!(report.unreleased().count(), 0, "nothing is left to release: {report:?}");
+    requests.assert_none();
 }
 
 /// A repeated shutdown does not affect a lock that another client has taken over meanwhile.
@@ -78,147 +98,168 @@ async fn shutdown_continues_after_failed_release() {
 async fn retried_release_does_not_affect_next_holder() {
     let [one, two] = lock_user().pair().await;
     let _lock = one.acquire("job").await.unwrap();
-    one.faults.set(|_| Fault::LoseRequest);
-    assert_eq!(within(15_000, one.shutdown()).await.unreleased().count(), 1);
+    cut(&one.faults);
+    let report = within(15_000, one.shutdown()).await;
+    assert_eq!(report.unreleased().count(), 1, "the first shutdown cannot release the lock: {report:?}");
     let next = within(15_000, two.acquire("job")).await.unwrap();
+
     one.faults.set(|_| Fault::Deliver);
     let report = within(3_000, one.shutdown()).await;
+
     assert_eq!(report.locks[0].1, ReleaseOutcome::AlreadyGone);
-    assert_eq!(report.unreleased().count(), 0, "no other client has to wait");
+    assert_eq!(report.unreleased().count(), 0, "a lock that was taken over does not count as unreleased");
     sleep(20_000).await;
-    assert!(next.is_valid());
+    assert_valid(&next);
 }
 
-/// Work has time to drain, and the lease is renewed until it ends.
 #[tokio::test(start_paused = true)]
 async fn lease_is_renewed_while_draining() {
     let locks = lock_user().await;
     let elector = Elector::builder(&locks, "election").drain_timeout(millis(30_000)).build().unwrap();
     let leadership = elector.campaign().await.unwrap();
-    let quick = locks.acquire("quick").await.unwrap();
+    let lock_without_work = locks.acquire("quick").await.unwrap();
     sleep(5_000).await;
-    let (client, start) = (locks.clone(), Instant::now());
-    let shutdown = tokio::spawn(async move { client.shutdown().await });
+
+    let start = Instant::now();
+    let shutdown = spawn_shutdown(&locks);
     sleep(100).await;
-    assert!(is_released(&locks.engine, "quick").await, "a lock without work is released at once");
-    assert_eq!(quick.end_reason(), Some(EndReason::ShutDown));
-    let from = locks.faults.calls().len();
+    assert_released(raw(&locks.engine, "quick").await);
+    assert_eq!(lock_without_work.end_reason(), Some(EndReason::ShutDown));
+
+    // The leadership drains for 20 s, which is two leases.
+    let requests = Requests::from_now(&locks.faults);
     for _ in 0..200 {
         sleep(100).await;
-        assert!(leadership.is_valid() && !shutdown.is_finished(), "{:?}", start.elapsed());
-        assert!(leadership.remaining() > millis(5_000), "the lease is still renewed: {:?}", leadership.remaining());
+        let draining_for = start.elapsed();
+        let _case = case!(draining_for);
+        assert!(leadership.is_valid(), "the leadership must stay valid while it drains");
+        assert!(!shutdown.is_finished(), "the shutdown must wait for the leadership");
+        assert!(leadership.remaining() > millis(5_000), "the lease is not renewed: {:?} left", leadership.remaining());
     }
-    assert!(since(&locks.faults, from).iter().all(|call| key_of(call) == "election" && !is_release(call)));
-    assert!(since(&locks.faults, from).len() >= 8);
+    requests.assert_none_matching("only the election may be renewed", |call| key_of(call) != "election");
+    requests.assert_none_matching("a draining leadership must not be released", is_release);
+    assert_in_range("heartbeats in 20 s", requests.count(), 8..);
+
     drop(leadership);
     let report = within(100, shutdown).await.unwrap();
-    assert!(report.locks.iter().all(|(_, outcome)| *outcome == ReleaseOutcome::Released), "{report:?}");
-    assert!(is_released(&locks.engine, "election").await);
+    for (key, outcome) in &report.locks {
+        assert_eq!(*outcome, ReleaseOutcome::Released, "the outcome of {key}");
+    }
+    assert_released(raw(&locks.engine, "election").await);
 }
 
-/// `guard` ends when the token fires. It drops the work, and only then is the lock released.
+/// `guard` drops its work when the cancellation token fires. Only then is the lock released.
 #[tokio::test(start_paused = true)]
 async fn guarded_work_is_dropped_before_release() {
-    struct Work(Faults);
-    impl Drop for Work {
+    struct DropProbe(Requests);
+    impl Drop for DropProbe {
         fn drop(&mut self) {
-            assert!(!self.0.calls().iter().any(|(call, _)| is_release(call)), "I5: no release while work runs");
+            self.0.assert_none_matching("the release must wait until the work is dropped (I5)", is_release);
         }
     }
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    let work = Work(locks.faults.clone());
-    let guarded = tokio::spawn(async move {
-        let ended = lock
-            .guard(async move {
-                let _work = work;
-                std::future::pending::<()>().await;
-            })
-            .await;
-        (kind(ended), lock.end_reason())
+    let probe = DropProbe(Requests::from_start(&locks.faults));
+    let work = async move {
+        let _probe = probe;
+        pending::<()>().await;
+    };
+    let worker = tokio::spawn(async move {
+        let guarded = lock.guard(work).await;
+        (guarded, lock.end_reason())
     });
     sleep(1_000).await;
+
     let report = within(1_000, locks.shutdown()).await;
+
     assert_eq!(report.locks[0].1, ReleaseOutcome::Released);
-    assert_eq!(guarded.await.unwrap(), (ErrorKind::NotHeld, Some(EndReason::ShutDown)));
+    let (guarded, end_reason) = worker.await.unwrap();
+    assert_eq!(kind(guarded), ErrorKind::NotHeld);
+    assert_eq!(end_reason, Some(EndReason::ShutDown));
 }
 
-/// The upstream client closes only after its running acquisition, and meanwhile stops the heartbeats of all held locks.
+/// Go: closing a client waits until a running acquisition has ended, and meanwhile stops the heartbeats of all held
+/// locks.
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_pending_acquisition() {
-    for hangs in [false, true] {
+    for read_hangs in [false, true] {
+        let _case = case!(read_hangs);
         let [one, two] = lock_user().pair().await;
-        let other_lock = two.acquire("busy").await.unwrap();
+        let lock_of_other = two.acquire("busy").await.unwrap();
         let lock = one.acquire("mine").await.unwrap();
-        let waiting = one.clone();
-        let pending = tokio::spawn(async move { waiting.acquire("busy").await });
+        let waiter = tokio::spawn(one.acquire("busy").into_future());
         sleep(500).await;
-        if hangs {
+        if read_hangs {
             one.faults.set(|call| if key_of(call) == "busy" { Fault::LoseRequest } else { Fault::Deliver });
             sleep(1_000).await;
         }
+
         let start = Instant::now();
         let report = within(100, one.shutdown()).await;
-        assert!(start.elapsed() <= millis(1), "hangs: {hangs}, {:?}", start.elapsed());
-        assert_eq!(report.locks, [(lock.key().clone(), ReleaseOutcome::Released)], "hangs: {hangs}");
-        assert_eq!(kind(within(1, pending).await.unwrap()), ErrorKind::ShutDown);
-        assert!(other_lock.is_valid());
+
+        assert_in_range("duration of the shutdown", start.elapsed(), ..=millis(1));
+        assert_eq!(report.locks, [(lock.key().clone(), ReleaseOutcome::Released)]);
+        assert_eq!(kind(within(1, waiter).await.unwrap()), ErrorKind::ShutDown);
+        assert_valid(&lock_of_other);
     }
 }
 
-/// A claim in flight may be applied, so it is released. The waiting caller gets its error at once.
+/// A claim in flight may be applied, so the shutdown releases it. The waiting caller gets its error immediately.
 #[tokio::test(start_paused = true)]
 async fn claim_in_flight_at_shutdown_is_released() {
     let locks = lock_user().await;
-    locks.faults.set(|call| {
-        if call.operation == "UpdateItem" && !is_release(call) { Fault::LoseResponse } else { Fault::Deliver }
-    });
-    let waiting = locks.clone();
-    let pending = tokio::spawn(async move { waiting.acquire("job").await });
+    locks.faults.set(|call| if is_update(call) && !is_release(call) { Fault::LoseResponse } else { Fault::Deliver });
+    let waiter = tokio::spawn(locks.acquire("job").into_future());
     sleep(100).await;
-    assert!(!is_released(&locks.engine, "job").await, "the claim was applied, and its response lost");
-    let client = locks.clone();
-    let shutdown = tokio::spawn(async move { client.shutdown().await });
-    assert_eq!(kind(within(1, pending).await.unwrap()), ErrorKind::ShutDown);
-    // The claim in flight runs into its timeout, and only then is the release sent.
+    // The claim has been applied, but its response is lost.
+    assert_not_released(raw(&locks.engine, "job").await);
+
+    let shutdown = spawn_shutdown(&locks);
+
+    assert_eq!(kind(within(1, waiter).await.unwrap()), ErrorKind::ShutDown);
     let report = within(2_000, shutdown).await.unwrap();
-    assert!(report.locks.is_empty(), "nothing was held: {report:?}");
-    assert!(is_released(&locks.engine, "job").await);
+    assert!(report.locks.is_empty(), "the report must not list a lock that no caller has held: {report:?}");
+    assert_released(raw(&locks.engine, "job").await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_sent_after_shutdown() {
     let locks = lock_user().await;
-    let held = hold_all(&locks, 10).await;
+    let held = acquire_concurrently(&locks, 10).await.unwrap();
     within(1_000, locks.shutdown()).await;
-    let from = locks.faults.calls().len();
+
+    let requests = Requests::from_now(&locks.faults);
     drop(held);
     sleep(120_000).await;
-    assert_eq!(locks.faults.calls().len(), from);
-    assert!(locks.held().is_empty());
+
+    requests.assert_none();
+    assert_holds_nothing(&locks);
     assert_eq!(kind(locks.try_acquire("job").await), ErrorKind::ShutDown);
-    assert!(locks.get("job-001").await.unwrap().unwrap().is_released(), "reading is still possible");
+    let record = locks.get("job-001").await.expect("`get` still works after a shutdown").unwrap();
+    assert!(record.is_released(), "the shutdown must release the record: {record:?}");
 }
 
-/// The shutdown releases the lock first, without the data of the handle's release. If it has to repeat that release, the
-/// data is not added.
+/// The shutdown sends its release before the user releases the handle with data. The user's call may report `Released`
+/// only if that data is stored, even if the shutdown has to retry its release.
 #[tokio::test(start_paused = true)]
-async fn released_during_shutdown_means_data_is_stored() {
+async fn release_during_shutdown_reports_released_only_if_its_data_is_stored() {
     for fault in [slow(10, 10), Fault::AccessDenied] {
+        let _case = case!(fault);
         let locks = lock_user().await;
         let lock = locks.acquire("job").await.unwrap();
-        let first = fault.clone();
-        locks.faults.set(move |_| first.clone());
-        let stopping = locks.clone();
-        let stopped = tokio::spawn(async move { stopping.shutdown().await });
+        locks.faults.set(move |_| fault.clone());
+        let shutdown = spawn_shutdown(&locks);
         lock.cancelled().await;
-        let releasing = tokio::spawn(lock.release().data("checkpoint").into_future());
+
+        let release = tokio::spawn(lock.release().data("checkpoint").into_future());
         sleep(100).await;
         locks.faults.set(|_| Fault::Deliver);
-        let outcome = releasing.await.unwrap().unwrap();
-        stopped.await.unwrap();
+        let outcome = release.await.unwrap().unwrap();
+        shutdown.await.unwrap();
+
         let stored = attribute(&locks.engine, "data").await;
-        assert_eq!(stored == Some(bytes("checkpoint")), outcome == ReleaseOutcome::Released, "{fault:?}: {outcome}");
+        let is_stored = stored == Some(bytes("checkpoint"));
+        assert_eq!(is_stored, outcome == ReleaseOutcome::Released, "the outcome is {outcome}, and the data {stored:?}");
     }
 }
 
@@ -231,44 +272,59 @@ async fn shutdown_with_failed_release_stops_all_heartbeats() {
         held.push(locks.acquire(key).await.unwrap());
     }
     locks.faults.set(|call| if is_release(call) && key_of(call) == "a" { Fault::AccessDenied } else { Fault::Deliver });
-    let from = locks.faults.calls().len();
-    let report = timeout(seconds(60), locks.shutdown()).await.expect("the shutdown must return");
-    assert_eq!(report.unreleased().count(), 1);
-    let calls = locks.faults.calls();
-    assert!(calls[from..].iter().all(|(call, _)| is_release(call)), "only releases, and no heartbeat");
+
+    let requests = Requests::from_now(&locks.faults);
+    let report = within(60_000, locks.shutdown()).await;
+
+    assert_eq!(report.unreleased().count(), 1, "one release is denied: {report:?}");
+    requests.assert_none_matching("a shutdown sends only releases", |call| !is_release(call));
+    let requests = Requests::from_now(&locks.faults);
     sleep(60_000).await;
-    assert_eq!(locks.faults.calls().len(), calls.len(), "no further requests");
-    assert!(held.iter().all(|lock| !lock.is_valid() && lock.end_reason() == Some(EndReason::ShutDown)));
+    requests.assert_none();
+    for lock in &held {
+        assert_invalid(lock);
+        assert_eq!(lock.end_reason(), Some(EndReason::ShutDown));
+    }
 }
 
-/// client-go with `ReleaseOnCancel`: the same problem after a voluntary end. Here cancelling does not wait for the
-/// network.
+/// client-go: with `ReleaseOnCancel`, the leader's work is cancelled only after the attempt to release the lease, which
+/// waits for the network.
 #[tokio::test(start_paused = true)]
 async fn releasing_while_disconnected_cancels_immediately() {
     let locks = lock_user().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
-    let second_elector = Elector::builder(&locks, "resigns").build().unwrap();
-    let (leadership, resigned) = (elector.campaign().await.unwrap(), second_elector.campaign().await.unwrap());
-    let view = resigned.view();
-    let (lock, released) = (locks.acquire("job").await.unwrap(), locks.acquire("released").await.unwrap());
-    let token = released.token();
+    let resigning_elector = Elector::builder(&locks, "resigns").build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+    let resigning = resigning_elector.campaign().await.unwrap();
+    let view_of_resigning = resigning.view();
+    let lock = locks.acquire("job").await.unwrap();
+    let released = locks.acquire("released").await.unwrap();
+    let token_of_released = released.token();
     cut(&locks.faults);
-    // By now each of them has a hanging heartbeat.
+    // After 3 s each lease has a hanging heartbeat. So none of the calls below can complete.
     sleep(3_000).await;
     let start = Instant::now();
-    let instant = millis(1);
-    assert!(timeout(instant, elector.shutdown()).await.is_err(), "the network does not answer");
-    assert!(futures::FutureExt::now_or_never(leadership.cancelled()).is_some());
+
+    assert_unfinished(drop_after(1, elector.shutdown()).await);
+    assert!(leadership.cancelled().now_or_never().is_some(), "an elector's shutdown must cancel the work immediately");
     assert_eq!(leadership.end_reason(), Some(EndReason::ShutDown));
-    assert!(timeout(instant, resigned.resign()).await.is_err());
-    assert!(futures::FutureExt::now_or_never(view.cancelled()).is_some());
-    assert!(timeout(instant, released.release().into_future()).await.is_err());
-    assert!(token.is_cancelled());
-    assert!(timeout(instant, locks.shutdown()).await.is_err());
-    assert!(lock.token().is_cancelled() && !lock.is_valid() && !locks.has_lock("released").unwrap());
-    assert!(start.elapsed() < millis(20), "{:?}", start.elapsed());
-    // Draining work may continue to write, until the previous deadline.
-    assert!(leadership.is_valid() && view.is_valid());
+
+    assert_unfinished(drop_after(1, resigning.resign()).await);
+    assert!(view_of_resigning.cancelled().now_or_never().is_some(), "`resign` must cancel the work immediately");
+
+    assert_unfinished(drop_after(1, released.release()).await);
+    assert!(token_of_released.is_cancelled(), "`release` must cancel the work immediately");
+
+    assert_unfinished(drop_after(1, locks.shutdown()).await);
+    assert_cancelled(&lock);
+    assert_invalid(&lock);
+    assert!(!locks.has_lock("released").unwrap(), "`has_lock` reports a lock that was given up");
+    assert_in_range("time for all four cancellations", start.elapsed(), ..millis(20));
+
+    // Draining work may continue to write until the deadline of the last successful heartbeat.
+    assert!(leadership.is_valid(), "a leadership must stay valid while it drains");
+    assert!(view_of_resigning.is_valid(), "a view must stay valid while it drains");
     tokio::time::sleep(VALIDITY - seconds(3)).await;
-    assert!(!leadership.is_valid() && !view.is_valid());
+    assert!(!leadership.is_valid(), "the leadership is valid after its deadline");
+    assert!(!view_of_resigning.is_valid(), "the view is valid after its deadline");
 }

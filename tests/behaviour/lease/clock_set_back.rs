@@ -1,46 +1,59 @@
-//! The clock goes back, as in a container that is restored elsewhere. Waits and checks that began before take no longer
-//! than without that, apart from the wait for a lease (R9).
+//! The clock goes back, as in a container that is restored on another host. A timeout or a health check that began
+//! earlier takes as long as it would otherwise. Only the wait for another holder's lease starts again (R9).
 
 use std::future::IntoFuture;
+use std::time::Duration;
 
-use dynamo_elector::Elector;
 use dynamo_elector::testing::Fault;
+use dynamo_elector::{Elector, Lock};
 use tokio::time::Instant;
 
 use crate::fixture::{candidate, lock_user};
-use crate::support::{drop_after, millis, sleep, slow, within};
+use crate::lock::checks::{assert_in_range, assert_unfinished, case, is_update};
+use crate::support::{cut, drop_after, millis, sleep, slow, within};
 
 /// How long a client runs before its clock is set back.
-const RUNS: u64 = 600_000;
-const SET_BACK: u64 = 500_000;
+const UPTIME_MS: u64 = 600_000;
+const SET_BACK: Duration = Duration::from_secs(500);
+
+/// Makes the lock's client read its clock now, so that the client sees the clock's current value.
+fn force_clock_reading(lock: &Lock) {
+    lock.held_for();
+}
 
 #[tokio::test(start_paused = true)]
 async fn acquire_waits_its_full_timeout() {
     let [one, two] = lock_user().pair().await;
     let lock = one.acquire("job").await.unwrap();
-    // The keeper compares its clocks only later.
-    sleep(RUNS + 100).await;
-    two.set_clock_back(millis(SET_BACK));
-    let waiting = tokio::spawn(two.acquire("job").wait_up_to(millis(60_000)).into_future());
+    // The extra 100 ms fall between two of the keeper's clock checks, so the wait begins before the keeper notices the
+    // jump.
+    sleep(UPTIME_MS + 100).await;
+
+    two.set_clock_back(SET_BACK);
+    let waiter = tokio::spawn(two.acquire("job").wait_up_to(millis(60_000)).into_future());
     sleep(5_000).await;
     lock.release().await.unwrap();
-    let next = within(60_000, waiting).await.unwrap();
-    assert!(next.is_ok(), "{next:?}");
+
+    let next = within(60_000, waiter).await.unwrap();
+    assert!(next.is_ok(), "the waiter gave up before its timeout: {next:?}");
 }
 
+/// After a handoff, the former leader waits so that another candidate can take over.
 #[tokio::test(start_paused = true)]
-async fn handoff_yields_no_longer() {
+async fn wait_after_handoff_is_not_extended() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
-    sleep(RUNS).await;
+    sleep(UPTIME_MS).await;
     leadership.hand_off().await;
-    locks.set_clock_back(millis(SET_BACK));
+
+    locks.set_clock_back(SET_BACK);
     sleep(1_000).await;
-    let began = Instant::now();
-    // As in a loop with `select!`, which drops the campaign when something else happens.
+
+    // The campaign is dropped and restarted, as in a loop with `select!`.
+    let start = Instant::now();
     while drop_after(8_000, elector.campaign()).await.is_none() {
-        assert!(began.elapsed() < millis(20_000), "nobody leads");
+        assert_in_range("time without a leader", start.elapsed(), ..millis(20_000));
     }
 }
 
@@ -49,77 +62,92 @@ async fn handoff_yields_no_longer() {
 async fn missing_permission_is_checked_again() {
     let [one, two] = candidate().pair().await;
     let _leader = one.acquire("e").await.unwrap();
-    two.faults.set(|call| if call.operation == "UpdateItem" { Fault::AccessDenied } else { Fault::Deliver });
+    two.faults.set(|call| if is_update(call) { Fault::AccessDenied } else { Fault::Deliver });
     let standby = Elector::builder(&two, "e").start().unwrap().into_elector();
-    sleep(RUNS).await;
-    assert!(!standby.health().is_ready);
-    two.set_clock_back(millis(SET_BACK));
+    sleep(UPTIME_MS).await;
+    assert!(!standby.health().is_ready, "a standby that may not write is ready: {:?}", standby.health());
+
+    two.set_clock_back(SET_BACK);
     two.faults.set(|_| Fault::Deliver);
     sleep(15_000).await;
-    assert!(standby.health().is_ready, "{:?}", standby.health());
+
+    assert!(standby.health().is_ready, "the standby has not noticed its new permission: {:?}", standby.health());
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_store_is_noticed() {
+async fn outage_still_fails_readiness() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").start().unwrap().into_elector();
-    sleep(RUNS).await;
-    assert!(elector.health().is_ready);
-    locks.set_clock_back(millis(SET_BACK));
-    locks.faults.set(|_| Fault::LoseRequest);
+    sleep(UPTIME_MS).await;
+    assert!(elector.health().is_ready, "the elector should be ready before the outage: {:?}", elector.health());
+
+    locks.set_clock_back(SET_BACK);
+    cut(&locks.faults);
     sleep(60_000).await;
-    assert!(!elector.health().is_ready, "{:?}", elector.health());
+
+    assert!(!elector.health().is_ready, "the elector is ready after a minute of outage: {:?}", elector.health());
 }
 
 #[tokio::test(start_paused = true)]
-async fn blocked_work_is_noticed() {
+async fn blocked_work_still_fails_liveness() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let mut run = Box::pin(elector.run(async |leadership| {
         leadership.cancelled().await;
         Ok(())
     }));
-    assert!(drop_after(RUNS, &mut run).await.is_none());
-    assert!(elector.health().is_live);
-    locks.set_clock_back(millis(SET_BACK));
-    // Nothing polls the work any more.
+    assert_unfinished(drop_after(UPTIME_MS, &mut run).await);
+    assert!(elector.health().is_live, "the elector should be live while its work is polled: {:?}", elector.health());
+
+    // From here on nothing polls `run`, as if its thread were blocked.
+    locks.set_clock_back(SET_BACK);
     sleep(60_000).await;
-    assert!(!elector.health().is_live, "{:?}", elector.health());
+
+    assert!(!elector.health().is_live, "the elector is live although its work is blocked: {:?}", elector.health());
 }
 
-/// R2: the clock of a follower is right, apart from some readings that are too high. The errors do not add up.
+/// R2: a follower's clock is right, apart from some readings that are too high. These errors must not add up to a
+/// lease.
 #[tokio::test(start_paused = true)]
 async fn high_readings_do_not_depose_leader() {
     for (readings, error) in [(200, millis(60)), (1, millis(60_000))] {
+        let _case = case!(readings, error);
         let [one, two] = lock_user().pair().await;
         let lock = one.acquire("job").await.unwrap();
-        let reader = two.acquire("other").await.unwrap();
-        let mut next = tokio::spawn(two.acquire("job").into_future());
+        let lock_of_follower = two.acquire("other").await.unwrap();
+        let mut waiter = tokio::spawn(two.acquire("job").into_future());
         sleep(3_000).await;
+
         for _ in 0..readings {
             two.suspend(error);
-            reader.held_for();
+            force_clock_reading(&lock_of_follower);
             two.set_clock_back(error);
-            reader.held_for();
+            force_clock_reading(&lock_of_follower);
         }
-        let won = tokio::time::timeout(millis(1_000), &mut next).await;
-        assert!(won.is_err() || !lock.is_valid(), "two valid holders: {won:?} and {lock:?}");
+
+        if let Some(next) = drop_after(1_000, &mut waiter).await {
+            assert!(!lock.is_valid(), "the follower took over a valid lock: {next:?} and {lock:?}");
+        }
     }
 }
 
-/// After a small step back the time almost stands still. A heartbeat that was sent before a request is still older.
+/// After a small step back, the client's time almost stands still, so a heartbeat and a later `extend` have almost the
+/// same timestamp. The response to that heartbeat must not count as the confirmation of `extend`.
 #[tokio::test(start_paused = true)]
-async fn earlier_heartbeat_answers_no_request() {
+async fn earlier_heartbeat_does_not_confirm_extend() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
     locks.faults.set(|_| slow(10, 20));
     sleep(1_000).await;
-    lock.held_for();
+    force_clock_reading(&lock);
     locks.set_clock_back(millis(45));
-    let (_, left) = tokio::join!(lock.heartbeat().into_future(), async {
+
+    let extend_during_heartbeat = async {
         sleep(10).await;
         lock.extend(millis(60_000)).await.unwrap();
         lock.remaining()
-    });
-    assert!(left > millis(59_000), "{left:?}");
+    };
+    let (_, remaining) = tokio::join!(lock.heartbeat().into_future(), extend_during_heartbeat);
+
+    assert!(remaining > millis(59_000), "`extend` to 60 s returned with only {remaining:?} left");
 }

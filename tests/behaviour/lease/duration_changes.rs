@@ -1,6 +1,7 @@
-//! Changing the lease of a held lock. A longer lease counts from its confirmation, and a shorter one from its request
-//! (R1).
+//! Changing the lease of a held lock. The holder relies on a longer lease only once the store has confirmed it, but on
+//! a shorter lease as soon as it sends the request (R1).
 
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,38 +10,40 @@ use dynamo_elector::{EndReason, ErrorKind, Timing};
 use tokio::time::Instant;
 
 use crate::fixture::lock_user;
+use crate::lock::checks::{
+    Requests, assert_contains, assert_in_range, assert_invalid, assert_unfinished, assert_valid, case, is_update,
+};
 use crate::support::{
-    attribute, body, kind, millis, poll_once, put, record, simulated, since, sleep, slow, text, within,
+    attribute, body, cut, drop_after, kind, millis, poll_once, put, record, simulated, sleep, slow, text, within,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
+/// The attribute of the record that stores the lease.
+const LEASE: &str = "leaseDuration";
 
 #[tokio::test(start_paused = true)]
 async fn longer_lease_counts_from_send_once_confirmed() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
     locks.faults.set(|_| slow(100, 400));
-    let sent = Instant::now();
-    let extend = lock.set_lease(MINUTE);
-    tokio::pin!(extend);
-    assert!(tokio::time::timeout(millis(450), &mut extend).await.is_err(), "there is no response yet");
-    assert!(lock.remaining() <= millis(8_000), "{:?} believed before the response", lock.remaining());
-    assert_eq!(
-        attribute(&locks.engine, "leaseDuration").await,
-        Some(text("1m0s")),
-        "the write has been applied meanwhile"
-    );
-    extend.await.unwrap();
-    // 80 % of a minute, counted from the send.
-    let expected = millis(48_000) - sent.elapsed();
-    let difference = lock.remaining().abs_diff(expected);
-    assert!(difference <= millis(2), "{:?} left, {expected:?} expected", lock.remaining());
+
+    let sent_at = Instant::now();
+    let mut set_lease = std::pin::pin!(lock.set_lease(MINUTE));
+    assert_unfinished(drop_after(450, &mut set_lease).await);
+    assert_in_range("validity before the confirmation", lock.remaining(), ..=millis(8_000));
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("1m0s")), "the write is applied by now");
+
+    set_lease.await.unwrap();
+    // The validity is 80 % of the lease, counted from the send.
+    let expected = millis(48_000) - sent_at.elapsed();
+    assert_in_range("validity after the confirmation", lock.remaining(), expected - millis(2)..=expected + millis(2));
+
     for _ in 0..60 {
         sleep(1_000).await;
-        // A heartbeat may be skipped while another one is in flight. Its response takes half a second here.
-        assert!(lock.remaining() >= millis(44_400), "heartbeats keep the longer lease: {:?}", lock.remaining());
+        // The bound allows for a heartbeat that is skipped while another is in flight, and for the slow response.
+        assert_in_range("validity while heartbeats renew the longer lease", lock.remaining(), millis(44_400)..);
     }
-    assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text("1m0s")));
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("1m0s")), "heartbeats keep the longer lease");
 }
 
 /// The caller stops waiting, and heartbeats continue to write the new lease.
@@ -48,58 +51,61 @@ async fn longer_lease_counts_from_send_once_confirmed() {
 async fn unconfirmed_longer_lease_is_retried_by_heartbeats() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    locks.faults.set(|_| Fault::LoseRequest);
-    assert!(crate::support::drop_after(2_000, lock.set_lease(MINUTE)).await.is_none());
-    assert!(lock.remaining() <= millis(6_100), "the longer lease does not count yet: {:?}", lock.remaining());
+    cut(&locks.faults);
+
+    assert_unfinished(drop_after(2_000, lock.set_lease(MINUTE)).await);
+    assert_in_range("validity before the confirmation", lock.remaining(), ..=millis(6_100));
+
     locks.faults.set(|_| Fault::Deliver);
     sleep(1_500).await;
-    assert!(lock.remaining() > millis(40_000), "{:?}", lock.remaining());
-    assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text("1m0s")));
+    assert!(lock.remaining() > millis(40_000), "no heartbeat has confirmed the longer lease: {lock:?}");
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("1m0s")), "a heartbeat writes the longer lease");
 }
 
-/// The heartbeat with the shorter lease may be lost, applied or delayed. From its send on, the holder counts with the
-/// shorter validity. Another client takes over after the shorter lease, and never before the holder has stopped.
+/// The write of a shorter lease is applied, but its response is late or lost. The holder uses the shorter validity from
+/// the send on. Another client takes over after the shorter lease, and never before the holder has stopped.
 async fn shorten_lease(seed: u64) {
+    let first_write = match seed % 3 {
+        0 => Fault::LoseResponse,
+        1 => slow(20, 900),
+        _ => slow(700, 200),
+    };
+    let _case = case!(seed, first_write);
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
     let other = locks.peer(seed + 1_000).await;
     lock.set_lease(MINUTE).await.unwrap();
-    let taken_over_at = Arc::new(Mutex::new(None));
-    let first_claim = Arc::clone(&taken_over_at);
+
+    let first_claim_at = Arc::new(Mutex::new(None));
+    let log = Arc::clone(&first_claim_at);
     other.faults.set(move |call| {
-        if call.operation == "UpdateItem" {
-            first_claim.lock().unwrap().get_or_insert(Instant::now());
+        if is_update(call) {
+            log.lock().unwrap().get_or_insert(Instant::now());
         }
         Fault::Deliver
     });
-    let next = tokio::spawn(other.acquire("job").into_future());
+    let waiter = tokio::spawn(other.acquire("job").into_future());
     sleep(1 + seed * 331 % 3_000).await;
-    // The first write is applied, and its response is late or lost. Then the network is cut.
-    let mut first = true;
-    locks.faults.set(move |_| match (std::mem::take(&mut first), seed % 3) {
-        (false, _) => Fault::LoseRequest,
-        (true, 0) => Fault::LoseResponse,
-        (true, 1) => slow(20, 900),
-        (true, _) => slow(700, 200),
-    });
-    let sent = Instant::now();
+
+    // After the first write, the holder's network is cut.
+    let mut first_write = Some(first_write);
+    locks.faults.set(move |_| first_write.take().unwrap_or(Fault::LoseRequest));
+    let sent_at = Instant::now();
     poll_once(lock.set_lease(millis(10_000))).await;
     sleep(1).await;
-    let left = lock.remaining();
-    assert!(left <= millis(8_000), "seed {seed}: {left:?} believed while the response is pending");
+    assert_in_range("validity before the confirmation", lock.remaining(), ..=millis(8_000));
+
     lock.cancelled().await;
-    let stopped = sent.elapsed();
-    assert!(!lock.is_valid());
-    assert!(stopped <= millis(8_002), "seed {seed}: stopped after {stopped:?}");
+    let stopped_after = sent_at.elapsed();
+    assert_invalid(&lock);
+    assert_in_range("time until the holder stops", stopped_after, ..=millis(8_002));
     assert_eq!(lock.end_reason(), Some(EndReason::Deadline));
-    let next = within(15_000, next).await.unwrap().unwrap();
-    let taken_over_at = taken_over_at.lock().unwrap().expect("no takeover").duration_since(sent);
-    assert!(
-        taken_over_at >= stopped + Timing::default().guard(),
-        "seed {seed}: taken over {taken_over_at:?}, stopped {stopped:?}"
-    );
-    assert!(taken_over_at <= millis(12_600), "seed {seed}: the shorter lease counts: {taken_over_at:?}");
-    assert!(next.fencing_token().unwrap() > lock.fencing_token().unwrap());
+
+    let next = within(15_000, waiter).await.unwrap().unwrap();
+    let claimed_after = first_claim_at.lock().unwrap().expect("the other client has claimed").duration_since(sent_at);
+    let end_of_guard_time = stopped_after + Timing::default().guard();
+    assert_in_range("time until the takeover", claimed_after, end_of_guard_time..=millis(12_600));
+    assert_in_range("next fencing token", next.fencing_token().unwrap(), lock.fencing_token().unwrap() + 1..);
 }
 
 #[test]
@@ -110,22 +116,27 @@ fn shorter_lease_counts_from_send_regardless_of_response() {
     }
 }
 
-/// R1: the shorter validity counts from the moment at which the request is sent.
+/// R1: when the request reaches the network, the handle already shows the shorter validity.
 #[tokio::test(start_paused = true)]
 async fn shorter_lease_applies_before_request_is_sent() {
     let locks = lock_user().await;
-    let lock = locks.acquire("job").await.unwrap();
+    let lock = Arc::new(locks.acquire("job").await.unwrap());
     lock.set_lease(MINUTE).await.unwrap();
-    let lock = Arc::new(lock);
-    let (shared, left) = (Arc::clone(&lock), Arc::new(Mutex::new(Vec::new())));
-    let left_log = Arc::clone(&left);
+    let validity_at_send = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&validity_at_send);
+    let shared = Arc::clone(&lock);
     locks.faults.set(move |_| {
-        left_log.lock().unwrap().push(shared.remaining());
+        log.lock().unwrap().push(shared.remaining());
         Fault::Deliver
     });
+
     lock.set_lease(millis(10_000)).await.unwrap();
-    let left = left.lock().unwrap();
-    assert!(!left.is_empty() && left.iter().all(|left| *left <= millis(8_002)), "{left:?}");
+
+    let validity_at_send = validity_at_send.lock().unwrap().clone();
+    assert!(!validity_at_send.is_empty(), "`set_lease` must send a request");
+    for validity in validity_at_send {
+        assert_in_range("validity when the shorter lease is sent", validity, ..=millis(8_002));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,34 +144,35 @@ async fn holder_keeps_shorter_lease_after_lost_request() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
     lock.set_lease(MINUTE).await.unwrap();
-    locks.faults.set(|_| Fault::LoseRequest);
-    let sent = Instant::now();
+    cut(&locks.faults);
+
+    let sent_at = Instant::now();
     assert_eq!(kind(within(8_002, lock.set_lease(millis(10_000))).await), ErrorKind::Unavailable);
     lock.cancelled().await;
-    assert!(sent.elapsed() <= millis(8_002), "{:?}", sent.elapsed());
-    assert_eq!(
-        attribute(&locks.engine, "leaseDuration").await,
-        Some(text("1m0s")),
-        "the request did not reach the table"
-    );
+
+    assert_in_range("time until the holder stops", sent_at.elapsed(), ..=millis(8_002));
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("1m0s")), "the request did not reach the table");
 }
 
-/// The lease is changed many times, with all kinds of responses. No other client claims while this holder considers its
-/// lock valid.
+/// The holder changes its lease many times, while requests and responses are lost or delayed at random. No other client
+/// may claim the record while the holder considers its lock valid.
 async fn change_lease_often(seed: u64) {
+    let _case = case!(seed);
     let locks = lock_user().await;
-    let lock = locks.acquire("job").await.unwrap();
-    let lock = Arc::new(lock);
+    let lock = Arc::new(locks.acquire("job").await.unwrap());
     let other = locks.peer(seed + 1_000).await;
-    let (shared, overlap) = (Arc::clone(&lock), Arc::new(Mutex::new(Vec::new())));
-    let overlap_log = Arc::clone(&overlap);
+
+    let validity_at_claims = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&validity_at_claims);
+    let shared = Arc::clone(&lock);
     other.faults.set(move |call| {
-        if call.operation == "UpdateItem" && shared.is_valid() {
-            overlap_log.lock().unwrap().push(shared.remaining());
+        if is_update(call) && shared.is_valid() {
+            log.lock().unwrap().push(shared.remaining());
         }
         Fault::Deliver
     });
-    let next = tokio::spawn(other.acquire("job").into_future());
+    let waiter = tokio::spawn(other.acquire("job").into_future());
+
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut fault_rng = rng.fork();
     locks.faults.set(move |_| match fault_rng.u32(0..10) {
@@ -170,17 +182,20 @@ async fn change_lease_often(seed: u64) {
         _ => Fault::Deliver,
     });
     for _ in 0..12 {
-        let lease = [10_000, 20_000, 60_000][rng.usize(0..3)];
-        // The lock may be lost meanwhile, which is fine, too.
-        let _ = futures::poll!(Box::pin(lock.set_lease(millis(lease))));
+        let lease_ms = [10_000, 20_000, 60_000][rng.usize(0..3)];
+        // The result does not matter, because the faults may already have ended the lock.
+        let _ = futures::poll!(Box::pin(lock.set_lease(millis(lease_ms))));
         sleep(rng.u64(1..5_000)).await;
     }
+
     locks.faults.set(move |_| if seed.is_multiple_of(2) { Fault::LoseRequest } else { slow(9_000, 1) });
     lock.cancelled().await;
-    assert!(!lock.is_valid(), "seed {seed}");
-    let next = within(80_000, next).await.unwrap().unwrap();
-    assert!(next.is_valid() && !lock.is_valid(), "seed {seed}");
-    assert!(overlap.lock().unwrap().is_empty(), "seed {seed}: two holders, {overlap:?}");
+    assert_invalid(&lock);
+    let next = within(80_000, waiter).await.unwrap().unwrap();
+    assert_valid(&next);
+    assert_invalid(&lock);
+    let overlaps = validity_at_claims.lock().unwrap().clone();
+    assert!(overlaps.is_empty(), "the other client claimed while the lock was still valid for {overlaps:?}");
 }
 
 #[test]
@@ -195,47 +210,50 @@ fn lease_changes_never_allow_two_holders() {
 async fn invalid_lease_is_rejected_without_request() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    let from = locks.faults.calls().len();
-    for (lease, parts) in [
+    let requests = Requests::from_now(&locks.faults);
+
+    for (lease, message_parts) in [
         (Duration::ZERO, vec!["1s"]),
         (millis(999), vec!["999ms", "1s"]),
-        // The validity would be 6.4 s, but 2.5 s + 2 * 2 s are needed.
+        // The validity would be 6.4 s, but it must cover a heartbeat interval of 2.5 s and two operations of 2 s.
         (millis(8_000), vec!["6.4s", "6.5s"]),
         (Duration::from_micros(12_345_678), vec!["whole milliseconds"]),
         (Duration::from_secs(367 * 86_400), vec!["31622400s"]),
         (Duration::MAX, vec!["31622400s"]),
     ] {
+        let _case = case!(lease);
         let error = lock.set_lease(lease).await.unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::InvalidInput, "{lease:?}");
-        for part in parts {
-            assert!(error.to_string().contains(part), "{lease:?}: {error} does not contain {part}");
+        assert_eq!(error.kind(), ErrorKind::InvalidInput);
+        for part in message_parts {
+            assert_contains(&error, part);
         }
     }
     sleep(1).await;
-    assert_eq!(locks.faults.calls().len(), from, "nothing was sent");
+    requests.assert_none();
+
     sleep(10_000).await;
-    assert!(since(&locks.faults, from).len() >= 4, "heartbeats went on");
-    assert_eq!(
-        attribute(&locks.engine, "leaseDuration").await,
-        Some(text("10s")),
-        "heartbeats keep the previous lease"
-    );
+    assert_in_range("heartbeats in the next 10 s", requests.count(), 4..);
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("10s")), "heartbeats keep the previous lease");
 }
 
-/// The changed lease keeps the record's format, so that other clients can read it.
+/// The Go client stores a lease as a duration with units, and the Java client as milliseconds. Each must still be able
+/// to read its own records.
 #[tokio::test(start_paused = true)]
 async fn changed_lease_keeps_the_records_format() {
-    for (found, written) in [("10s", "1m0s"), ("10000", "60000")] {
+    for (found, expected) in [("10s", "1m0s"), ("10000", "60000")] {
+        let _case = case!(found);
         let locks = lock_user().await;
         let mut item = record("v1", found);
         item.push(("isReleased", text("1")));
         put(&locks.engine, &item).await;
         let lock = locks.acquire("job").await.unwrap();
-        assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text(found)));
+        assert_eq!(attribute(&locks.engine, LEASE).await, Some(text(found)), "the claim keeps the format");
+
         lock.set_lease(MINUTE).await.unwrap();
-        assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text(written)));
+
+        assert_eq!(attribute(&locks.engine, LEASE).await, Some(text(expected)), "`set_lease` keeps the format");
         sleep(10_000).await;
-        assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text(written)), "heartbeats keep it");
+        assert_eq!(attribute(&locks.engine, LEASE).await, Some(text(expected)), "heartbeats keep the format");
     }
 }
 
@@ -243,72 +261,81 @@ async fn changed_lease_keeps_the_records_format() {
 async fn set_lease_takes_one_write_without_heartbeats() {
     let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
     let lock = locks.acquire("job").await.unwrap();
-    let from = locks.faults.calls().len();
+    let requests = Requests::from_now(&locks.faults);
+
     lock.set_lease(MINUTE).await.unwrap();
-    let calls = since(&locks.faults, from);
-    assert_eq!(calls.len(), 1, "{calls:?}");
-    assert_eq!(body(&calls[0])["ExpressionAttributeValues"][":lease"]["S"], "1m0s");
+    assert_eq!(requests.count(), 1, "`set_lease` sends one request: {:?}", requests.all());
+    assert_eq!(body(&requests.all()[0])["ExpressionAttributeValues"][":lease"]["S"], "1m0s");
+
     sleep(47_000).await;
-    assert!(lock.is_valid());
+    assert_valid(&lock);
     lock.cancelled().await;
     sleep(1).await;
-    assert_eq!(locks.faults.calls().len(), from + 1, "no release before the handle is dropped");
+    assert_eq!(requests.count(), 1, "nothing is sent before the handle is dropped: {:?}", requests.all());
+
     drop(lock);
     sleep(1).await;
-    assert_eq!(locks.faults.calls().len(), from + 2, "the dropped handle releases the record");
+    assert_eq!(requests.count(), 2, "the dropped handle releases the record: {:?}", requests.all());
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_lock_cannot_be_extended() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    locks.faults.set(|_| Fault::LoseRequest);
+    cut(&locks.faults);
     lock.cancelled().await;
     locks.faults.set(|_| Fault::Deliver);
+
     assert_eq!(kind(lock.set_lease(MINUTE).await), ErrorKind::NotHeld);
-    assert!(!lock.is_valid() && lock.remaining().is_zero());
+
+    assert_invalid(&lock);
+    assert_eq!(lock.remaining(), Duration::ZERO, "the remaining validity");
 }
 
-/// Its lease is released as soon as its work has ended.
+/// A draining lock is still valid. But it is released as soon as its work ends, so `extend` cannot promise more time.
 #[tokio::test(start_paused = true)]
-async fn ending_lock_cannot_be_extended() {
+async fn draining_lock_cannot_be_extended() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    let mut work = Box::pin(lock.guard(std::future::pending::<()>()));
-    assert!(futures::poll!(&mut work).is_pending());
-    let stopping = locks.clone();
-    let stopped = tokio::spawn(async move { stopping.shutdown().await });
+    let mut work = Box::pin(lock.guard(pending::<()>()));
+    poll_once(&mut work).await;
+    let client = locks.clone();
+    let shutdown = tokio::spawn(async move { client.shutdown().await });
     lock.cancelled().await;
-    assert!(lock.is_valid(), "until the work has ended");
+    assert_valid(&lock);
+
     assert_eq!(kind(lock.extend(millis(30_000)).await), ErrorKind::NotHeld);
+
     drop(work);
-    stopped.await.unwrap();
+    shutdown.await.unwrap();
 }
 
-/// Other clients call this `ensure`. They extend to a lease, but the holder cannot use all of it.
+/// `extend` asks for validity, which is 80 % of the lease. So the lease that it writes is longer than the requested
+/// time.
 #[tokio::test(start_paused = true)]
 async fn extend_writes_only_when_validity_is_too_short() {
     for has_heartbeats in [true, false] {
+        let _case = case!(has_heartbeats);
         let locks = lock_user().with(|settings| settings.heartbeats(has_heartbeats)).await;
         let lock = locks.acquire("job").await.unwrap();
         sleep(1_000).await;
-        let from = locks.faults.calls().len();
+        let requests = Requests::from_now(&locks.faults);
+
         lock.extend(millis(5_000)).await.unwrap();
-        assert_eq!(locks.faults.calls().len(), from, "it is already valid for longer");
-        for (requested, lease) in [(7_999, 10_000), (20_000, 25_000), (50_001, 62_502)] {
-            lock.extend(millis(requested)).await.unwrap();
-            assert!(lock.remaining() >= millis(requested), "{:?} of {requested} ms", lock.remaining());
-            let lease = if lease % 1_000 == 0 { format!("{}s", lease / 1_000) } else { "1m2.502s".to_owned() };
-            assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text(&lease)));
+        requests.assert_none();
+
+        for (requested_ms, lease) in [(7_999, "10s"), (20_000, "25s"), (50_001, "1m2.502s")] {
+            lock.extend(millis(requested_ms)).await.unwrap();
+            assert_in_range("validity after `extend`", lock.remaining(), millis(requested_ms)..);
+            assert_eq!(attribute(&locks.engine, LEASE).await, Some(text(lease)), "the lease for {requested_ms} ms");
         }
-        assert_eq!(locks.faults.calls().len(), from + 3);
+        assert_eq!(requests.count(), 3, "one write per extension: {:?}", requests.operations());
+
         if !has_heartbeats {
-            lock.set_lease(millis(2_000)).await.unwrap();
-            assert_eq!(
-                attribute(&locks.engine, "leaseDuration").await,
-                Some(text("2s")),
-                "no heartbeat has to fit into the lease"
-            );
+            lock.set_lease(millis(2_000))
+                .await
+                .expect("without heartbeats, a lease may be shorter than their interval");
+            assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("2s")));
         }
         lock.release().await.unwrap();
     }
@@ -320,9 +347,11 @@ async fn extend_never_shortens_lease() {
     let lock = locks.acquire("job").await.unwrap();
     lock.set_lease(MINUTE).await.unwrap();
     sleep(41_000).await;
+
     lock.extend(millis(9_000)).await.unwrap();
-    assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text("1m0s")));
-    assert!(lock.remaining() > millis(47_000), "{:?}", lock.remaining());
+
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("1m0s")));
+    assert!(lock.remaining() > millis(47_000), "`extend` must renew the whole lease of a minute: {lock:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -331,8 +360,10 @@ async fn extend_keeps_lease_that_is_long_enough() {
     let lock = locks.acquire("job").await.unwrap();
     lock.set_lease(millis(2_000)).await.unwrap();
     sleep(1_000).await;
+
     lock.extend(millis(1_000)).await.unwrap();
-    assert_eq!(attribute(&locks.engine, "leaseDuration").await, Some(text("2s")));
+
+    assert_eq!(attribute(&locks.engine, LEASE).await, Some(text("2s")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -343,19 +374,24 @@ async fn extend_after_outage_keeps_longer_lease() {
     locks.faults.set(|_| Fault::ServerError);
     sleep(40_000).await;
     locks.faults.set(|_| Fault::Deliver);
+
     lock.extend(millis(10_000)).await.unwrap();
     sleep(5_000).await;
-    assert!(lock.remaining() > millis(44_000), "{:?}", lock.remaining());
+
+    assert!(lock.remaining() > millis(44_000), "`extend` has shortened the lease of a minute: {lock:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn longest_of_concurrent_extensions_applies() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
-    let other = locks.acquire("job").reentrant().await.unwrap();
-    let (long, short) = tokio::join!(lock.extend(millis(50_000)), other.extend(millis(10_000)));
-    assert!(long.is_ok() && short.is_ok());
-    assert!(lock.remaining() >= millis(49_000), "{:?}", lock.remaining());
+    let second_handle = locks.acquire("job").reentrant().await.unwrap();
+
+    let (long, short) = tokio::join!(lock.extend(millis(50_000)), second_handle.extend(millis(10_000)));
+
+    long.expect("the longer extension must succeed");
+    short.expect("the shorter extension must succeed");
+    assert_in_range("validity after both extensions", lock.remaining(), millis(49_000)..);
 }
 
 /// R7: an earlier, longer lease does not prolong the retries of a release.
@@ -366,8 +402,10 @@ async fn release_waits_only_for_current_lease() {
     lock.set_lease(millis(600_000)).await.unwrap();
     lock.set_lease(millis(10_000)).await.unwrap();
     sleep(5_000).await;
-    locks.faults.set(|_| Fault::LoseRequest);
-    let began = Instant::now();
-    let outcome = within(700_000, lock.release()).await.unwrap();
-    assert!(began.elapsed() <= millis(13_000), "{outcome} after {:?}", began.elapsed());
+    cut(&locks.faults);
+
+    let start = Instant::now();
+    within(700_000, lock.release()).await.unwrap();
+
+    assert_in_range("time until the release gives up", start.elapsed(), ..=millis(13_000));
 }

@@ -1,17 +1,20 @@
-//! A pause of the process outlasts the lease. What is reported then, and whether the elector goes on, must not depend on
-//! whether the keeper or the work runs first.
+//! A pause of the process outlasts the lease. The reported end reason, and whether the elector continues, must not
+//! depend on whether the keeper or the work runs first after the pause.
 
 use std::future::pending;
 use std::time::Duration;
 
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{Elector, EndReason, ErrorKind, Leadership, LockClient, Transition, WorkResult};
+use dynamo_elector::{Elector, EndReason, Error, ErrorKind, Leadership, LockClient, Transition, WorkResult};
 use futures::StreamExt;
+use tokio::time::timeout;
 
 use crate::fixture::{TestClient, candidate, lock_user};
+use crate::lock::checks::{assert_contains, assert_lacks, case};
 use crate::support::{Lines, cut, hand_off, kind, millis, seconds, sleep, within};
 
-/// Pauses right after the claim, with the reason of a lease that is given up after them. `None`: the user's own reason.
+/// Pauses that begin right after the claim, in milliseconds. Each comes with the loss that it causes: the first pause
+/// ends before the deadline, so the lease keeps the end reason of the user's call.
 const PAUSES: [(u64, Option<EndReason>); 4] = [
     (7_900, None),
     (8_000, Some(EndReason::Deadline)),
@@ -19,84 +22,50 @@ const PAUSES: [(u64, Option<EndReason>); 4] = [
     (3_600_000, Some(EndReason::Deadline)),
 ];
 
+/// Part of every warning in which the elector advises users to change their work.
 const ADVICE: &str = "probably not intended";
-
-async fn first_end(elector: &Elector, lead: impl Future<Output = ()>) -> EndReason {
-    let mut transitions = elector.transitions();
-    within(60_000, lead).await;
-    loop {
-        if let Transition::Demoted { reason, .. } = within(60_000, transitions.next()).await.unwrap() {
-            return reason;
-        }
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn work_that_ends_after_the_deadline_has_lost_its_term() {
-    for (pause, loss) in PAUSES {
-        for own_reason in [EndReason::WorkEnded, EndReason::WorkFailed, EndReason::Resigned] {
+    #[derive(Debug, Clone, Copy)]
+    enum Work {
+        Succeeds,
+        Fails,
+        DropsLeadership,
+    }
+    for (pause_ms, loss) in PAUSES {
+        for (behaviour, own_reason) in [
+            (Work::Succeeds, EndReason::WorkEnded),
+            (Work::Fails, EndReason::WorkFailed),
+            (Work::DropsLeadership, EndReason::Resigned),
+        ] {
+            let _case = case!(pause_ms, behaviour);
             let locks = candidate().await;
             let builder = Elector::builder(&locks, "e").stop_after_success(true).stop_after_failure(true);
             let elector = builder.build().unwrap();
+            let mut transitions = elector.transitions();
             let work = async |leadership: Leadership| -> WorkResult {
                 if leadership.fencing_token() == 1 {
-                    locks.suspend(millis(pause));
+                    locks.suspend(millis(pause_ms));
                 }
-                match own_reason {
-                    EndReason::WorkEnded => Ok(()),
-                    EndReason::WorkFailed => Err("injected".into()),
-                    _ => {
+                match behaviour {
+                    Work::Succeeds => Ok(()),
+                    Work::Fails => Err("injected".into()),
+                    Work::DropsLeadership => {
                         drop(leadership);
                         pending().await
                     }
                 }
             };
 
-            let reason = first_end(&elector, async { drop(elector.run_until(sleep(100), work).await) }).await;
-            assert_eq!(reason, loss.unwrap_or(own_reason), "{own_reason} after {pause} ms");
-        }
-    }
-}
+            drop(within(60_000, elector.run_until(sleep(100), work)).await);
 
-#[tokio::test(start_paused = true)]
-async fn leadership_that_is_given_up_after_the_deadline_is_recorded_as_lost() {
-    for (pause, loss) in PAUSES {
-        for way in ["drop", "resign", "hand_off", "pause", "shutdown"] {
-            let locks = candidate().await;
-            let elector = Elector::builder(&locks, "e").handoff_notice(Duration::ZERO).build().unwrap();
-            let leadership = elector.campaign().await.unwrap();
-
-            locks.suspend(millis(pause));
-            let own_reason = match way {
-                "drop" => {
-                    drop(leadership);
-                    EndReason::Resigned
-                }
-                "resign" => {
-                    leadership.resign().await;
-                    EndReason::Resigned
-                }
-                "hand_off" => {
-                    leadership.hand_off().await;
-                    EndReason::HandedOff
-                }
-                "pause" => {
-                    tokio::join!(biased; elector.pause(), drop_when_cancelled(leadership));
-                    EndReason::Paused
-                }
-                _ => {
-                    tokio::join!(biased; elector.shutdown(), drop_when_cancelled(leadership));
-                    EndReason::ShutDown
+            let first_reason = loop {
+                if let Transition::Demoted { reason, .. } = within(60_000, transitions.next()).await.unwrap() {
+                    break reason;
                 }
             };
-            sleep(100).await;
-
-            let expected = Some(loss.unwrap_or(own_reason));
-            assert_eq!(elector.status().latest().last_end, expected, "{way} after {pause} ms");
-            let record = locks.get("e").await.unwrap().unwrap();
-            if ["drop", "resign", "hand_off"].contains(&way) {
-                assert_eq!(record.end_reason(), expected, "the record, {way} after {pause} ms");
-            }
+            assert_eq!(first_reason, loss.unwrap_or(own_reason), "the end reason of the first term");
         }
     }
 }
@@ -105,115 +74,183 @@ async fn drop_when_cancelled(leadership: Leadership) {
     leadership.cancelled().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn leadership_that_is_given_up_after_the_deadline_is_recorded_as_lost() {
+    #[derive(Debug)]
+    enum GiveUp {
+        Drop,
+        Resign,
+        HandOff,
+        PauseElector,
+        ShutDownElector,
+    }
+    for (pause_ms, loss) in PAUSES {
+        for (give_up, own_reason) in [
+            (GiveUp::Drop, EndReason::Resigned),
+            (GiveUp::Resign, EndReason::Resigned),
+            (GiveUp::HandOff, EndReason::HandedOff),
+            (GiveUp::PauseElector, EndReason::Paused),
+            (GiveUp::ShutDownElector, EndReason::ShutDown),
+        ] {
+            let _case = case!(pause_ms, give_up);
+            let locks = candidate().await;
+            let elector = Elector::builder(&locks, "e").handoff_notice(Duration::ZERO).build().unwrap();
+            let leadership = elector.campaign().await.unwrap();
+
+            locks.suspend(millis(pause_ms));
+            match give_up {
+                GiveUp::Drop => drop(leadership),
+                GiveUp::Resign => {
+                    leadership.resign().await;
+                }
+                GiveUp::HandOff => {
+                    leadership.hand_off().await;
+                }
+                GiveUp::PauseElector => {
+                    tokio::join!(biased; elector.pause(), drop_when_cancelled(leadership));
+                }
+                GiveUp::ShutDownElector => {
+                    tokio::join!(biased; elector.shutdown(), drop_when_cancelled(leadership));
+                }
+            }
+            sleep(100).await;
+
+            let expected = Some(loss.unwrap_or(own_reason));
+            assert_eq!(elector.status().latest().last_end, expected, "the end reason in the status");
+            let record = locks.get("e").await.unwrap().unwrap();
+            if matches!(give_up, GiveUp::Drop | GiveUp::Resign | GiveUp::HandOff) {
+                assert_eq!(record.end_reason(), expected, "the end reason in the record");
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum GiveUpLock {
+    Drop,
+    Release,
+    ReleaseByKey,
+    Shutdown,
+}
+
 /// Gives a lock up after `jump` has changed the clock. Returns the log's line about a lost lock, if there is one.
-async fn loss_of_lock(way: &str, jump: impl FnOnce(&LockClient)) -> Option<String> {
-    let (lines, _recording) = Lines::record();
+async fn logged_loss(give_up: GiveUpLock, jump: impl FnOnce(&LockClient)) -> Result<Option<String>, Error> {
+    let (log, _recording) = Lines::record();
     let locks = lock_user().await;
     sleep(60_000).await;
-    let lock = locks.acquire("job").await.unwrap();
+    let lock = locks.acquire("job").await?;
 
     jump(&locks);
-    match way {
-        "drop" => drop(lock),
-        "release" => drop(lock.release().await.unwrap()),
-        "by key" => drop(locks.release("job").await),
-        _ => drop(locks.shutdown().await),
+    match give_up {
+        GiveUpLock::Drop => drop(lock),
+        GiveUpLock::Release => drop(lock.release().await?),
+        GiveUpLock::ReleaseByKey => drop(locks.release("job").await),
+        GiveUpLock::Shutdown => drop(locks.shutdown().await),
     }
     sleep(300).await;
-    lines.text().lines().find(|line| line.contains("lock lost")).map(str::to_owned)
+
+    Ok(log.text().lines().find(|line| line.contains("lock lost")).map(str::to_owned))
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_that_is_given_up_after_the_deadline_is_reported_as_lost() {
-    for way in ["drop", "release", "by key", "shutdown"] {
-        for (pause, loss) in PAUSES {
-            let line = loss_of_lock(way, |locks| locks.suspend(millis(pause))).await;
-            let is_deadline = line.as_ref().map(|line| line.contains("reason=deadline"));
-            assert_eq!(is_deadline, loss.map(|_| true), "{way} after {pause} ms: {line:?}");
+    for give_up in [GiveUpLock::Drop, GiveUpLock::Release, GiveUpLock::ReleaseByKey, GiveUpLock::Shutdown] {
+        for (pause_ms, loss) in PAUSES {
+            let _case = case!(give_up, pause_ms);
+            let line = logged_loss(give_up, |locks| locks.suspend(millis(pause_ms))).await.unwrap();
+            match loss {
+                Some(_) => assert_contains(line.expect("the loss must be logged"), "reason=deadline"),
+                None => assert_eq!(line, None, "a lock that is given up before its deadline is not lost"),
+            }
         }
 
-        let line = loss_of_lock(way, |locks| locks.set_clock_back(seconds(30))).await;
-        assert!(line.is_some_and(|line| line.contains("reason=clock_went_back")), "{way}");
+        let _case = case!(give_up);
+        let line = logged_loss(give_up, |locks| locks.set_clock_back(seconds(30))).await.unwrap();
+        assert_contains(line.expect("the loss must be logged"), "reason=clock_went_back");
     }
 }
 
 /// The pause begins after the user has given the lease up, and before the keeper has seen that.
 #[tokio::test(start_paused = true)]
 async fn end_in_time_keeps_its_reason_although_the_keeper_is_late() {
-    let (lines, _recording) = Lines::record();
+    let (log, _recording) = Lines::record();
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
     let lock = locks.acquire("job").await.unwrap();
 
-    drop((leadership, lock));
+    drop(leadership);
+    drop(lock);
     locks.suspend(seconds(60));
     sleep(1_000).await;
+
     assert_eq!(elector.status().latest().last_end, Some(EndReason::Resigned));
-    assert!(!lines.text().contains("lost"), "{}", lines.text());
+    assert_lacks(log.text(), "lost");
 }
 
+/// A way to lose the current term.
 #[derive(Debug, Clone, Copy)]
-enum Trouble {
+enum Loss {
     Outage,
-    Pause(u64),
+    PauseMillis(u64),
     ClockSetBack,
 }
 
-impl Trouble {
+impl Loss {
     const ALL: [Self; 7] = [
         Self::Outage,
-        Self::Pause(8_000),
-        Self::Pause(9_250),
-        Self::Pause(9_600),
-        Self::Pause(10_000),
-        Self::Pause(3_600_000),
+        Self::PauseMillis(8_000),
+        Self::PauseMillis(9_250),
+        Self::PauseMillis(9_600),
+        Self::PauseMillis(10_000),
+        Self::PauseMillis(3_600_000),
         Self::ClockSetBack,
     ];
 
-    /// Ends the current term.
-    async fn happen(self, locks: &TestClient) {
+    async fn inject(self, locks: &TestClient) {
         match self {
             Self::Outage => {
                 cut(&locks.faults);
                 sleep(12_000).await;
                 locks.faults.set(|_| Fault::Deliver);
             }
-            Self::Pause(length) => locks.suspend(millis(length)),
+            Self::PauseMillis(length) => locks.suspend(millis(length)),
             Self::ClockSetBack => locks.set_clock_back(seconds(30)),
         }
     }
 }
 
+/// `stop_after_success` and `stop_after_failure` also apply to work that returns only after its term was lost.
 #[tokio::test(start_paused = true)]
 async fn result_of_cancelled_work_stops_the_elector_after_every_loss() {
-    for trouble in Trouble::ALL {
-        for fails in [false, true] {
+    for loss in Loss::ALL {
+        for work_fails in [false, true] {
+            let _case = case!(loss, work_fails);
             let locks = candidate().await;
             sleep(60_000).await;
-            let builder = Elector::builder(&locks, "e").stop_after_success(!fails).stop_after_failure(fails);
+            let builder = Elector::builder(&locks, "e").stop_after_success(!work_fails).stop_after_failure(work_fails);
             let elector = builder.build().unwrap();
             let work = move |leadership: Leadership| async move {
                 leadership.cancelled().await;
-                if fails { Err("the flush has failed".into()) } else { Ok(()) }
+                if work_fails { Err("the flush has failed".into()) } else { Ok(()) }
             };
             let service = elector.run_in_background(work).unwrap();
             elector.wait_for_leadership().await.unwrap();
             sleep(10).await;
 
-            trouble.happen(&locks).await;
-            let joined = tokio::time::timeout(seconds(30), service.join()).await;
-            let result = joined.unwrap_or_else(|_| panic!("it campaigns again after {trouble:?}, fails: {fails}"));
-            if fails {
-                assert_eq!(kind(result), ErrorKind::WorkFailed, "{trouble:?}");
+            loss.inject(&locks).await;
+
+            let result = timeout(seconds(30), service.join()).await.expect("the elector must stop, not campaign again");
+            if work_fails {
+                assert_eq!(kind(result), ErrorKind::WorkFailed);
             } else {
-                result.unwrap();
+                result.expect("the elector must return the work's success");
             }
         }
     }
 }
 
-/// The loop of the README.
+/// The loop that the README recommends.
 async fn guarded_loop(leadership: Leadership) -> WorkResult {
     loop {
         leadership.guard(sleep(1_000)).await?;
@@ -222,8 +259,9 @@ async fn guarded_loop(leadership: Leadership) -> WorkResult {
 
 #[tokio::test(start_paused = true)]
 async fn guarded_loop_gets_no_advice_and_leads_again() {
-    for trouble in Trouble::ALL {
-        let (lines, _recording) = Lines::record();
+    for loss in Loss::ALL {
+        let _case = case!(loss);
+        let (log, _recording) = Lines::record();
         let locks = candidate().await;
         sleep(60_000).await;
         let elector = Elector::builder(&locks, "e").stop_after_success(true).stop_after_failure(true).build().unwrap();
@@ -232,9 +270,9 @@ async fn guarded_loop_gets_no_advice_and_leads_again() {
         for _ in 0..2 {
             within(60_000, elector.wait_for_leadership()).await.unwrap();
             sleep(10).await;
-            trouble.happen(&locks).await;
+            loss.inject(&locks).await;
         }
-        // A rolling deploy: two handoffs, and a shutdown.
+        // Two handoffs and a shutdown follow, as in a rolling deploy.
         for _ in 0..2 {
             within(60_000, elector.wait_for_leadership()).await.unwrap();
             elector.hand_off().await;
@@ -242,15 +280,17 @@ async fn guarded_loop_gets_no_advice_and_leads_again() {
         within(60_000, elector.wait_for_leadership()).await.unwrap();
         service.shutdown().await.unwrap();
 
-        assert!(!lines.text().contains(ADVICE), "{trouble:?}: {}", lines.text());
+        assert_lacks(log.text(), ADVICE);
     }
 }
 
-/// The work needs one second to stop, which its drain allows. The pause takes that time away.
+/// The work needs one second to stop, which the drain timeout allows. The pause uses up that time, so the work is not
+/// to blame.
 #[tokio::test(start_paused = true)]
 async fn work_whose_drain_is_cut_short_by_a_pause_gets_no_advice() {
-    for (is_handoff, pause) in [(false, 9_200), (true, 4_500), (true, 6_000), (true, 60_000)] {
-        let (lines, _recording) = Lines::record();
+    for (is_handoff, pause_ms) in [(false, 9_200), (true, 4_500), (true, 6_000), (true, 60_000)] {
+        let _case = case!(is_handoff, pause_ms);
+        let (log, _recording) = Lines::record();
         let locks = candidate().await;
         let elector = Elector::builder(&locks, "e").handoff_notice(Duration::ZERO).build().unwrap();
         let work = |leadership: Leadership| async move {
@@ -265,17 +305,18 @@ async fn work_whose_drain_is_cut_short_by_a_pause_gets_no_advice() {
             hand_off(&elector);
         }
         sleep(10).await;
-        locks.suspend(millis(pause));
+        locks.suspend(millis(pause_ms));
         sleep(3_000).await;
 
-        assert!(elector.status().latest().last_release.is_some(), "after {pause} ms");
-        assert!(!lines.text().contains(ADVICE), "after {pause} ms: {}", lines.text());
+        let status = elector.status().latest();
+        assert!(status.last_release.is_some(), "the term should have ended: {status:?}");
+        assert_lacks(log.text(), ADVICE);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_that_ignores_its_token_gets_advice_despite_an_earlier_pause() {
-    let (lines, _recording) = Lines::record();
+    let (log, _recording) = Lines::record();
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let _service = elector.run_in_background(|_| pending()).unwrap();
@@ -284,8 +325,8 @@ async fn work_that_ignores_its_token_gets_advice_despite_an_earlier_pause() {
 
     locks.suspend(seconds(3));
     sleep(3_000).await;
-    Trouble::Outage.happen(&locks).await;
+    Loss::Outage.inject(&locks).await;
 
-    assert!(lines.text().contains("the work ignored its cancellation token"), "{}", lines.text());
-    assert!(lines.text().contains("something still held a Leadership"), "{}", lines.text());
+    assert_contains(log.text(), "the work ignored its cancellation token");
+    assert_contains(log.text(), "something still held a Leadership");
 }

@@ -1,6 +1,8 @@
-//! R9: after a pause of its process, work is woken before the keeper has noticed the deadline. Guarded work makes no further
-//! step. Other work makes one, in which it finds its cancellation token fired, so that it can stop what it has started.
+//! R9: after a pause of its process, work may be woken before the keeper has noticed the deadline. Guarded work then
+//! makes no further step. Other work makes one step, in which it finds its cancellation token fired, so that it can
+//! stop the tasks that it has spawned.
 
+use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 
@@ -10,64 +12,97 @@ use dynamo_elector::testing::ScriptedGroup;
 use dynamo_elector::{Elector, EndReason, ErrorKind, Leadership, Lock, LockClient, Timing, WorkResult};
 
 use crate::fixture::{candidate, lock_user, scheduler};
+use crate::lock::checks::{assert_in_range, assert_lacks, case};
 use crate::support::{Lines, kind, millis, seconds, sleep, within};
 
-/// Counts the steps of work that never looks at its lease.
+/// Counts the steps of work that never checks its lease.
 #[derive(Clone, Default)]
 struct Steps(Arc<AtomicU32>);
 
 impl Steps {
-    async fn work(self) -> WorkResult {
-        loop {
-            self.0.fetch_add(1, Ordering::Relaxed);
-            sleep(10).await;
+    fn count(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Makes one step every 10 ms, forever.
+    fn work(&self) -> impl Future<Output = WorkResult> + use<> {
+        let count = Arc::clone(&self.0);
+        async move {
+            loop {
+                count.fetch_add(1, Ordering::Relaxed);
+                sleep(10).await;
+            }
         }
     }
 
-    /// Lets the work run, suspends its machine for `pause` milliseconds, and returns the steps that follow.
-    async fn after_pause(&self, locks: &LockClient, pause: u64) -> u32 {
-        within(70_000, async {
-            while self.0.load(Ordering::Relaxed) < 3 {
+    /// Waits until the work runs, and suspends its machine. Returns the number of steps in the 300 ms after the pause.
+    #[track_caller]
+    fn after_pause(&self, locks: &LockClient, pause_ms: u64) -> impl Future<Output = u32> {
+        let work_runs = within(70_000, async {
+            while self.count() < 3 {
                 sleep(7).await;
             }
-        })
-        .await;
-        let before = self.0.load(Ordering::Relaxed);
-        locks.suspend(millis(pause));
-        sleep(300).await;
-        self.0.load(Ordering::Relaxed) - before
+        });
+        async move {
+            work_runs.await;
+            let before = self.count();
+            locks.suspend(millis(pause_ms));
+            sleep(300).await;
+            self.count() - before
+        }
+    }
+
+    /// Returns the number of steps in the next 30 s.
+    async fn in_next_30_seconds(&self) -> u32 {
+        let before = self.count();
+        sleep(30_000).await;
+        self.count() - before
     }
 }
 
-/// Pauses from the end of validity on: before another process can lead, and long after.
-const PAST_VALIDITY: [u64; 4] = [8_000, 9_000, 10_000, 3_600_000];
-/// Work that was not put under a guard may go on until the hard limit.
-const PAST_HARD_LIMIT: [u64; 3] = [9_600, 10_000, 3_600_000];
+/// Pauses that outlast the lock's validity. The shortest ones end before another process can take over.
+const PAST_VALIDITY_MS: [u64; 4] = [8_000, 9_000, 10_000, 3_600_000];
+/// Pauses that outlast the hard deadline, until which unguarded work may continue.
+const PAST_HARD_DEADLINE_MS: [u64; 3] = [9_600, 10_000, 3_600_000];
+
+/// How an elector runs its work.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Runner {
+    RunInBackground,
+    OnElected,
+}
 
 #[tokio::test(start_paused = true)]
 async fn guard_of_a_lock_makes_no_step_after_a_pause() {
-    for pause in PAST_VALIDITY {
-        let (locks, steps) = (lock_user().await, Steps::default());
+    for pause_ms in PAST_VALIDITY_MS {
+        let _case = case!(pause_ms);
+        let locks = lock_user().await;
+        let steps = Steps::default();
         let lock = locks.acquire("job").await.unwrap();
-        let (guarded, late) = tokio::join!(lock.guard(steps.clone().work()), steps.after_pause(&locks, pause));
-        assert_eq!(late, 0, "after {pause} ms");
-        assert_eq!((kind(guarded), lock.end_reason()), (ErrorKind::NotHeld, Some(EndReason::Deadline)));
+
+        let (guarded, late_steps) = tokio::join!(lock.guard(steps.work()), steps.after_pause(&locks, pause_ms));
+
+        assert_eq!(late_steps, 0, "steps of guarded work after the pause");
+        assert_eq!(kind(guarded), ErrorKind::NotHeld);
+        assert_eq!(lock.end_reason(), Some(EndReason::Deadline));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn guards_of_a_leadership_make_no_step_after_a_pause() {
-    for pause in PAST_VALIDITY {
-        let (locks, steps) = (candidate().await, Steps::default());
+    for pause_ms in PAST_VALIDITY_MS {
+        let _case = case!(pause_ms);
+        let locks = candidate().await;
+        let steps = Steps::default();
         let leadership = Elector::builder(&locks, "e").build().unwrap().campaign().await.unwrap();
         let view = leadership.view();
-        let (own, of_view, late) = tokio::join!(
-            leadership.guard(steps.clone().work()),
-            view.guard(steps.clone().work()),
-            steps.after_pause(&locks, pause)
-        );
-        assert_eq!(late, 0, "after {pause} ms");
-        assert_eq!([kind(own), kind(of_view)], [ErrorKind::NotHeld; 2]);
+
+        let (guarded_by_leadership, guarded_by_view, late_steps) =
+            tokio::join!(leadership.guard(steps.work()), view.guard(steps.work()), steps.after_pause(&locks, pause_ms));
+
+        assert_eq!(late_steps, 0, "steps of guarded work after the pause");
+        assert_eq!(kind(guarded_by_leadership), ErrorKind::NotHeld);
+        assert_eq!(kind(guarded_by_view), ErrorKind::NotHeld);
     }
 }
 
@@ -75,156 +110,211 @@ async fn guards_of_a_leadership_make_no_step_after_a_pause() {
 async fn guard_does_not_begin_work_after_a_pause() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").await.unwrap();
+
     locks.suspend(seconds(60));
-    assert_eq!(kind(lock.guard(async { "it has begun" }).await), ErrorKind::NotHeld);
+    let guarded = lock.guard(async { "the work has run after the deadline" }).await;
+
+    assert_eq!(kind(guarded), ErrorKind::NotHeld);
 }
 
 #[tokio::test(start_paused = true)]
 async fn pause_within_the_validity_stops_no_work() {
-    let (locks, steps) = (candidate().await, Steps::default());
-    let work = steps.clone();
-    let guarded = move |leadership: Leadership| {
-        let work = work.clone().work();
+    let locks = candidate().await;
+    let steps = Steps::default();
+    let counter = steps.clone();
+    let guarded_work = move |leadership: Leadership| {
+        let work = counter.work();
         async move { leadership.guard(work).await? }
     };
-    let service = Elector::builder(&locks, "e").on_elected(guarded).start().unwrap();
-    assert!(steps.after_pause(&locks, 7_000).await >= 29);
-    assert_eq!(service.elector().leadership().map(|leadership| leadership.fencing_token()), Some(1));
+    let service = Elector::builder(&locks, "e").on_elected(guarded_work).start().unwrap();
+
+    let later_steps = steps.after_pause(&locks, 7_000).await;
+
+    assert_in_range("steps in the 300 ms after a short pause", later_steps, 29..);
+    let token = service.elector().leadership().map(|leadership| leadership.fencing_token());
+    assert_eq!(token, Some(1), "the first term continues");
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_of_a_lock_makes_no_step_after_a_pause() {
-    for pause in PAST_VALIDITY {
-        let (locks, steps) = (lock_user().await, Steps::default());
-        let run = locks.acquire("job").run(async |_: &Lock| steps.clone().work().await);
-        let (result, late) = tokio::join!(run, steps.after_pause(&locks, pause));
-        assert_eq!((kind(result), late), (ErrorKind::NotHeld, 0), "after {pause} ms");
+    for pause_ms in PAST_VALIDITY_MS {
+        let _case = case!(pause_ms);
+        let locks = lock_user().await;
+        let steps = Steps::default();
+        let run = locks.acquire("job").run(async |_: &Lock| steps.work().await);
+
+        let (result, late_steps) = tokio::join!(run, steps.after_pause(&locks, pause_ms));
+
+        assert_eq!(kind(result), ErrorKind::NotHeld);
+        assert_eq!(late_steps, 0, "steps of the work after the pause");
     }
 }
 
-/// The work had no time to stop, so it is not advised to stop sooner, and no process is aborted for it.
+/// The pause left the work no time to stop. So the elector neither warns that the work was too slow, nor aborts the
+/// process for it.
 #[tokio::test(start_paused = true)]
 async fn work_of_an_elector_makes_one_step_at_most_after_a_pause() {
-    let (logs, _recording) = Lines::record();
-    for (pause, way) in
-        PAST_HARD_LIMIT.into_iter().flat_map(|pause| ["run", "on_elected", "abort"].map(|way| (pause, way)))
-    {
-        let (locks, steps) = (candidate().await, Steps::default());
-        let counted = steps.clone();
-        let first_term_only = move |leadership: Leadership| {
-            let work = counted.clone().work();
-            async move { if leadership.fencing_token() == 1 { work.await } else { std::future::pending().await } }
-        };
-        let builder = Elector::builder(&locks, "e").abort_on_drain_timeout(way == "abort");
-        let service = match way {
-            "on_elected" => builder.on_elected(first_term_only).start().unwrap(),
-            _ => builder.build().unwrap().run_in_background(first_term_only).unwrap(),
-        };
-        assert!(steps.after_pause(&locks, pause).await <= 1, "{way}, after {pause} ms");
-        let last_end = service.elector().status().latest().last_end;
-        assert_eq!(last_end, Some(EndReason::Deadline), "{way}, after {pause} ms");
+    let (log, _recording) = Lines::record();
+    for pause_ms in PAST_HARD_DEADLINE_MS {
+        for (runner, aborts) in
+            [(Runner::RunInBackground, false), (Runner::OnElected, false), (Runner::RunInBackground, true)]
+        {
+            let _case = case!(pause_ms, runner, aborts);
+            let locks = candidate().await;
+            let steps = Steps::default();
+            let counter = steps.clone();
+            let work_in_first_term = move |leadership: Leadership| {
+                let work = counter.work();
+                async move { if leadership.fencing_token() == 1 { work.await } else { pending().await } }
+            };
+            let builder = Elector::builder(&locks, "e").abort_on_drain_timeout(aborts);
+            let service = match runner {
+                Runner::RunInBackground => builder.build().unwrap().run_in_background(work_in_first_term).unwrap(),
+                Runner::OnElected => builder.on_elected(work_in_first_term).start().unwrap(),
+            };
+
+            let late_steps = steps.after_pause(&locks, pause_ms).await;
+
+            assert_in_range("steps of the work after the pause", late_steps, ..=1);
+            assert_eq!(service.elector().status().latest().last_end, Some(EndReason::Deadline));
+        }
     }
-    assert!(!logs.text().contains("was dropped at the drain deadline"), "{}", logs.text());
+    assert_lacks(log.text(), "was dropped at the drain deadline");
 }
 
 #[tokio::test(start_paused = true)]
 async fn on_demoted_makes_no_step_after_a_pause() {
-    let (locks, steps) = (candidate().await, Steps::default());
-    let counted = steps.clone();
+    let locks = candidate().await;
+    let steps = Steps::default();
+    let counter = steps.clone();
     let last_writes = move |_| {
-        let work = counted.clone().work();
+        let work = counter.work();
         async move { drop(work.await) }
     };
     let service = Elector::builder(&locks, "e").on_demoted(last_writes).start().unwrap();
     service.elector().wait_for_leadership().await.unwrap();
-    let (stopped, late) = tokio::join!(service.shutdown(), steps.after_pause(&locks, 60_000));
-    stopped.unwrap();
-    assert_eq!(late, 0);
+
+    let (shutdown, late_steps) = tokio::join!(service.shutdown(), steps.after_pause(&locks, 60_000));
+
+    shutdown.unwrap();
+    assert_eq!(late_steps, 0, "steps of `on_demoted` after the pause");
 }
 
-/// It stops the tasks that `on_elected` has spawned, which matters most after a pause.
+/// Users stop the tasks that `on_elected` has spawned in `on_demoted`, so it must be called even after the hard
+/// deadline.
 #[tokio::test(start_paused = true)]
 async fn on_demoted_is_called_after_a_pause() {
     let locks = candidate().await;
-    let (called, calls) = mpsc::channel();
-    let demoted = move |_| {
-        let called = called.clone();
-        async move { called.send(()).unwrap() }
+    let (report_call, calls) = mpsc::channel();
+    let on_demoted = move |_| {
+        let report_call = report_call.clone();
+        async move { report_call.send(()).unwrap() }
     };
-    let service = Elector::builder(&locks, "e").on_demoted(demoted).start().unwrap();
+    let service = Elector::builder(&locks, "e").on_demoted(on_demoted).start().unwrap();
     service.elector().wait_for_leadership().await.unwrap();
+
     locks.suspend(seconds(60));
     sleep(300).await;
-    assert_eq!(calls.try_iter().count(), 1);
+
+    assert_eq!(calls.try_iter().count(), 1, "calls of `on_demoted`");
 }
 
 #[tokio::test(start_paused = true)]
 async fn scheduled_job_makes_one_step_at_most_after_a_pause() {
-    for pause in PAST_HARD_LIMIT {
-        let (locks, steps) = (scheduler().await, Steps::default());
-        let (elector, counted) = (Elector::builder(&locks, "e").build().unwrap(), steps.clone());
+    for pause_ms in PAST_HARD_DEADLINE_MS {
+        let _case = case!(pause_ms);
+        let locks = scheduler().await;
+        let steps = Steps::default();
+        let counter = steps.clone();
+        let elector = Elector::builder(&locks, "e").build().unwrap();
         let job = Job::cron("j", "1 0 * * *").at_most_once();
-        let schedule = Schedule::builder(&elector).job(job, move |_| counted.clone().work()).build().unwrap();
+        let schedule = Schedule::builder(&elector).job(job, move |_| counter.work()).build().unwrap();
         let _service = schedule.start().unwrap();
-        assert!(steps.after_pause(&locks, pause).await <= 1, "after {pause} ms");
+
+        let late_steps = steps.after_pause(&locks, pause_ms).await;
+
+        assert_in_range("steps of the job after the pause", late_steps, ..=1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn work_of_a_shard_makes_a_step_after_a_pause_only_outside_of_its_guard() {
-    let guarded = PAST_VALIDITY.map(|pause| (pause, true));
-    for (pause, is_guarded) in guarded.into_iter().chain(PAST_HARD_LIMIT.map(|pause| (pause, false))) {
-        let steps = Steps::default();
-        let counted = steps.clone();
-        let work = move |shard: Shard| {
-            let work = counted.clone().work();
-            async move { if is_guarded { shard.guard(work).await? } else { work.await } }
-        };
-        let group = ScriptedGroup::new("g", work).await.unwrap();
-        let member = group.join(|member| member.count(1)).await.unwrap();
-        let late = steps.after_pause(member.locks(), pause).await;
-        assert!(late <= u32::from(!is_guarded), "{late} steps after {pause} ms, guarded: {is_guarded}");
+    for (is_guarded, pauses_ms, allowed_steps) in [(true, &PAST_VALIDITY_MS[..], 0), (false, &PAST_HARD_DEADLINE_MS, 1)]
+    {
+        for &pause_ms in pauses_ms {
+            let _case = case!(is_guarded, pause_ms);
+            let steps = Steps::default();
+            let counter = steps.clone();
+            let work = move |shard: Shard| {
+                let work = counter.work();
+                async move { if is_guarded { shard.guard(work).await? } else { work.await } }
+            };
+            let group = ScriptedGroup::new("g", work).await.unwrap();
+            let member = group.join(|member| member.count(1)).await.unwrap();
+
+            let late_steps = steps.after_pause(member.locks(), pause_ms).await;
+
+            assert_in_range("steps of the shard's work after the pause", late_steps, ..=allowed_steps);
+        }
     }
 }
 
-/// Spawns a task that knows nothing of the lease, and aborts it when `stopping` completes.
-async fn stop_task_at(stopping: impl Future<Output = impl Sized>, steps: Steps, is_first_term: bool) -> WorkResult {
-    let task = is_first_term.then(|| tokio::spawn(steps.work()));
-    stopping.await;
-    task.inspect(tokio::task::JoinHandle::abort);
+/// In the first term, spawns a task that knows nothing of the lease. Aborts that task when `cancellation` completes.
+async fn run_task_until(
+    cancellation: impl Future<Output = impl Sized>,
+    steps: Steps,
+    is_first_term: bool,
+) -> WorkResult {
+    let task = if is_first_term { Some(tokio::spawn(steps.work())) } else { None };
+    cancellation.await;
+    if let Some(task) = task {
+        task.abort();
+    }
     Ok(())
-}
-
-async fn assert_task_stops(steps: &Steps, locks: &LockClient, pause: u64, way: &str) {
-    steps.after_pause(locks, pause).await;
-    let stopped_at = steps.0.load(Ordering::Relaxed);
-    sleep(30_000).await;
-    assert_eq!(steps.0.load(Ordering::Relaxed), stopped_at, "{way}: the task works on after a pause of {pause} ms");
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_of_an_elector_stops_its_task_after_a_pause() {
-    for pause in PAST_VALIDITY {
-        for way in ["cancelled", "token", "guard", "run", "abort"] {
-            let (locks, steps) = (candidate().await, Steps::default());
-            let counted = steps.clone();
+    /// How the work waits for its cancellation.
+    #[derive(Debug, Clone, Copy)]
+    enum Wait {
+        Cancelled,
+        Token,
+        Guard,
+    }
+    for pause_ms in PAST_VALIDITY_MS {
+        for (runner, wait, aborts) in [
+            (Runner::OnElected, Wait::Cancelled, false),
+            (Runner::OnElected, Wait::Token, false),
+            (Runner::OnElected, Wait::Guard, false),
+            (Runner::RunInBackground, Wait::Cancelled, false),
+            (Runner::OnElected, Wait::Cancelled, true),
+        ] {
+            let _case = case!(pause_ms, runner, wait, aborts);
+            let locks = candidate().await;
+            let steps = Steps::default();
+            let counter = steps.clone();
             let work = move |leadership: Leadership| {
-                let (steps, is_first) = (counted.clone(), leadership.fencing_token() == 1);
+                let steps = counter.clone();
+                let is_first_term = leadership.fencing_token() == 1;
                 async move {
-                    match way {
-                        "token" => stop_task_at(leadership.token().cancelled_owned(), steps, is_first).await,
-                        "guard" => stop_task_at(leadership.guard(std::future::pending::<()>()), steps, is_first).await,
-                        _ => stop_task_at(leadership.cancelled(), steps, is_first).await,
+                    match wait {
+                        Wait::Cancelled => run_task_until(leadership.cancelled(), steps, is_first_term).await,
+                        Wait::Token => run_task_until(leadership.token().cancelled_owned(), steps, is_first_term).await,
+                        Wait::Guard => run_task_until(leadership.guard(pending::<()>()), steps, is_first_term).await,
                     }
                 }
             };
-            let builder = Elector::builder(&locks, "e").abort_on_drain_timeout(way == "abort");
-            let _service = match way {
-                "run" => builder.build().unwrap().run_in_background(work).unwrap(),
-                _ => builder.on_elected(work).start().unwrap(),
+            let builder = Elector::builder(&locks, "e").abort_on_drain_timeout(aborts);
+            let _service = match runner {
+                Runner::RunInBackground => builder.build().unwrap().run_in_background(work).unwrap(),
+                Runner::OnElected => builder.on_elected(work).start().unwrap(),
             };
-            assert_task_stops(&steps, &locks, pause, way).await;
+
+            steps.after_pause(&locks, pause_ms).await;
+
+            assert_eq!(steps.in_next_30_seconds().await, 0, "the work had no chance to stop its task");
         }
     }
 }
@@ -232,51 +322,67 @@ async fn work_of_an_elector_stops_its_task_after_a_pause() {
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn scheduled_job_stops_its_task_after_a_pause() {
-    for pause in PAST_VALIDITY {
-        let (locks, steps) = (scheduler().await, Steps::default());
-        let (elector, counted) = (Elector::builder(&locks, "e").build().unwrap(), steps.clone());
+    for pause_ms in PAST_VALIDITY_MS {
+        let _case = case!(pause_ms);
+        let locks = scheduler().await;
+        let steps = Steps::default();
+        let counter = steps.clone();
+        let elector = Elector::builder(&locks, "e").build().unwrap();
         let work = move |run: Run| {
-            let steps = counted.clone();
-            async move { stop_task_at(run.cancelled(), steps, true).await }
+            let steps = counter.clone();
+            async move { run_task_until(run.cancelled(), steps, true).await }
         };
         let schedule = Schedule::builder(&elector).job(Job::cron("j", "1 0 * * *").at_most_once(), work);
         let _service = schedule.build().unwrap().start().unwrap();
-        assert_task_stops(&steps, &locks, pause, "a job").await;
+
+        steps.after_pause(&locks, pause_ms).await;
+
+        assert_eq!(steps.in_next_30_seconds().await, 0, "the job had no chance to stop its task");
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn work_of_a_shard_stops_its_task_after_a_pause() {
-    for pause in PAST_VALIDITY {
+    for pause_ms in PAST_VALIDITY_MS {
+        let _case = case!(pause_ms);
         let steps = Steps::default();
-        let counted = steps.clone();
+        let counter = steps.clone();
         let work = move |shard: Shard| {
-            let (steps, is_first) = (counted.clone(), counted.0.load(Ordering::Relaxed) == 0);
-            async move { stop_task_at(shard.cancelled(), steps, is_first).await }
+            let steps = counter.clone();
+            let is_first_term = steps.count() == 0;
+            async move { run_task_until(shard.cancelled(), steps, is_first_term).await }
         };
         let group = ScriptedGroup::new("g", work).await.unwrap();
         let member = group.join(|member| member.count(1)).await.unwrap();
-        assert_task_stops(&steps, member.locks(), pause, "a shard").await;
+
+        steps.after_pause(member.locks(), pause_ms).await;
+
+        assert_eq!(steps.in_next_30_seconds().await, 0, "the shard's work had no chance to stop its task");
     }
 }
 
-/// All threads for blocking work may be busy until the lease is over.
+/// The runtime's only thread for blocking work is busy until the lease is over.
 #[test]
 fn blocking_work_does_not_begin_after_a_wait_for_its_thread() {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().start_paused(true).max_blocking_threads(1).build().unwrap().block_on(async {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
         let locks = lock_user().await;
         let lock = locks.acquire("job").await.unwrap();
-        let ((free, freed), (begin, begun)) = (mpsc::channel(), mpsc::channel());
-        let busy = tokio::task::spawn_blocking(move || freed.recv().unwrap());
-        let late = async {
+        let (free_thread, until_freed) = mpsc::channel();
+        let busy_thread = tokio::task::spawn_blocking(move || until_freed.recv().unwrap());
+
+        let (report_start, started) = mpsc::channel();
+        let blocking_work = lock.guard_blocking(move |_| report_start.send(()).unwrap());
+        let free_thread_after_lease = async {
             locks.suspend(Timing::default().lease());
-            free.send(()).unwrap();
-            busy.await.unwrap();
+            free_thread.send(()).unwrap();
+            busy_thread.await.unwrap();
         };
-        let (guarded, ()) = tokio::join!(biased; lock.guard_blocking(move |_| begin.send(()).unwrap()), late);
-        assert!(begun.recv().is_err(), "the work has begun");
+        let (guarded, ()) = tokio::join!(biased; blocking_work, free_thread_after_lease);
+
+        assert!(started.recv().is_err(), "the blocking work began after the lease was over");
         assert_eq!(kind(guarded), ErrorKind::NotHeld);
     });
 }

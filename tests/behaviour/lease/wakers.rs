@@ -1,17 +1,28 @@
-//! Wakers are user code that runs on the keeper thread. Here they panic, or call back into the client.
+//! Wakers are user code that runs on the keeper thread. In these tests they panic, or call back into the client.
 
+use std::future::pending;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{Elector, EndReason, Timing, Transition};
+use dynamo_elector::{Elector, EndReason, LockClient, Timing, Transition};
 use futures::StreamExt;
 use tokio::time::Instant;
 
 use crate::fixture::candidate;
-use crate::support::{sleep, within};
+use crate::lock::checks::{assert_in_range, assert_valid, case};
+use crate::support::{cut, seconds, sleep, within};
+
+/// Polls the future once, so that it registers `waker`. The waker stays registered while the returned future exists.
+#[track_caller]
+fn register<F: Future + 'static>(waker: &Waker, future: F) -> Pin<Box<dyn Future<Output = ()>>> {
+    let mut future = Box::pin(async move { drop(future.await) });
+    let poll = future.as_mut().poll(&mut Context::from_waker(waker));
+    assert!(poll.is_pending(), "the future completed at its first poll, so it has not registered the waker");
+    future
+}
 
 struct PanickingWaker;
 
@@ -21,79 +32,73 @@ impl Wake for PanickingWaker {
     }
 }
 
-/// Polls the future once with a waker that panics.
-fn poll_with_panicking_waker<T>(mut future: Pin<Box<dyn Future<Output = T>>>) -> Pin<Box<dyn Future<Output = T>>> {
-    let waker = Waker::from(Arc::new(PanickingWaker));
-    assert!(matches!(future.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending));
-    future
+fn panicking_waker() -> Waker {
+    Waker::from(Arc::new(PanickingWaker))
 }
 
-/// A panicking waker affects neither the keeper, nor the deadline of another lock, nor others that wait for the same
-/// event.
+/// A panicking waker affects neither the keeper, nor the deadline of another lock, nor other tasks that wait for the
+/// same event.
 #[tokio::test(start_paused = true)]
 async fn panicking_waker_affects_no_other_lock_or_waiter() {
     let locks = candidate().await;
-    let mut electors = ["first", "other"].map(|name| Elector::builder(&locks, name).build().unwrap());
-    let (first, other) = (electors[0].campaign().await.unwrap(), electors[1].campaign().await.unwrap());
+    let first_elector = Elector::builder(&locks, "first").build().unwrap();
+    let other_elector = Elector::builder(&locks, "other").build().unwrap();
+    let first = first_elector.campaign().await.unwrap();
+    let other = other_elector.campaign().await.unwrap();
     let lock = locks.acquire("job").await.unwrap();
-    let (view, elector) = (first.view(), electors[0].clone());
-    let mut transitions = elector.transitions();
-    let mut observed = elector.transitions();
+    let view = first.view();
+    let mut transitions = first_elector.transitions();
+    let mut transitions_of_healthy_task = first_elector.transitions();
+    let mut status = first_elector.status();
+    let third_lock = locks.acquire("third").await.unwrap();
+    let client = locks.clone();
 
-    // Everything that the keeper wakes for one lock, and the responses to a heartbeat and an acquisition.
-    let (mut status, at_risk, lost) = (elector.status(), locks.acquire("third").await.unwrap(), lock.token());
-    let waits = (
-        poll_with_panicking_waker(Box::pin(first.cancelled())),
-        poll_with_panicking_waker(Box::pin(async move { view.guard(std::future::pending::<()>()).await.is_err() })),
-        poll_with_panicking_waker(Box::pin(first.token().cancelled_owned())),
-        poll_with_panicking_waker(Box::pin(lost.cancelled_owned())),
-        poll_with_panicking_waker(Box::pin(async move { status.changed().await.is_ok() })),
-        poll_with_panicking_waker(Box::pin(async move { transitions.next().await.is_some() })),
-        poll_with_panicking_waker(Box::pin(async move { at_risk.at_risk().await })),
-    );
-    let waiting = locks.clone();
-    let responses = (
-        poll_with_panicking_waker(Box::pin(async move { lock.heartbeat().await.is_ok() })),
-        poll_with_panicking_waker(Box::pin(async move { waiting.acquire("fourth").await.is_ok() })),
-    );
-    let cancellations = tokio::spawn({
-        let (token, cancelled) = (other.token(), first.cancelled());
-        async move {
-            cancelled.await;
-            let first = Instant::now();
-            token.cancelled().await;
-            (first, Instant::now())
-        }
+    // Panicking wakers wait for each kind of notification, and for the replies to a heartbeat and an acquisition.
+    let _registered = [
+        register(&panicking_waker(), first.cancelled()),
+        register(&panicking_waker(), async move { view.guard(pending::<()>()).await }),
+        register(&panicking_waker(), first.token().cancelled_owned()),
+        register(&panicking_waker(), lock.token().cancelled_owned()),
+        register(&panicking_waker(), async move { status.changed().await.is_ok() }),
+        register(&panicking_waker(), async move { transitions.next().await }),
+        register(&panicking_waker(), async move { third_lock.at_risk().await }),
+        register(&panicking_waker(), async move { lock.heartbeat().await }),
+        register(&panicking_waker(), async move { client.acquire("fourth").await }),
+    ];
+    let first_is_cancelled = first.cancelled();
+    let token_of_other = other.token();
+    let healthy_task = tokio::spawn(async move {
+        first_is_cancelled.await;
+        let first_cancelled_at = Instant::now();
+        token_of_other.cancelled().await;
+        (first_cancelled_at, Instant::now())
     });
     sleep(100).await;
-    assert!(locks.held().iter().any(|held| held.key == "fourth".into()), "the keeper has replied and continues");
-    locks.faults.set(|_| Fault::LoseRequest);
-    let cut_off = Instant::now();
-    let (of_first, of_other) = within(20_000, cancellations).await.unwrap();
-    let validity = Timing::default().validity();
-    for fired in [of_first, of_other] {
-        let after = fired - cut_off;
-        assert!(
-            after <= validity && after >= validity - Duration::from_secs(1),
-            "fired {after:?} after it was cut off"
-        );
-    }
-    assert_eq!((first.end_reason(), other.end_reason()), (Some(EndReason::Deadline), Some(EndReason::Deadline)));
-    assert!(matches!(
-        within(100, observed.next()).await,
-        Some(Transition::Demoted { reason: EndReason::Deadline, .. })
-    ));
+    let held = locks.held();
+    assert!(held.iter().any(|lock| lock.key == "fourth".into()), "the keeper must survive its reply: {held:?}");
 
-    // The same client can lead again.
+    cut(&locks.faults);
+    let cut_at = Instant::now();
+    let (first_cancelled_at, other_cancelled_at) = within(20_000, healthy_task).await.unwrap();
+    let validity = Timing::default().validity();
+    let on_time = validity - seconds(1)..=validity;
+    assert_in_range("time until the first leadership is cancelled", first_cancelled_at - cut_at, on_time.clone());
+    assert_in_range("time until the other leadership is cancelled", other_cancelled_at - cut_at, on_time);
+    assert_eq!(first.end_reason(), Some(EndReason::Deadline));
+    assert_eq!(other.end_reason(), Some(EndReason::Deadline));
+    let transition = within(100, transitions_of_healthy_task.next()).await;
+    let is_demotion = matches!(transition, Some(Transition::Demoted { reason: EndReason::Deadline, .. }));
+    assert!(is_demotion, "another subscriber must see the demotion, but got {transition:?}");
+
+    // The same client can lead again, and can shut down.
     locks.faults.set(|_| Fault::Deliver);
-    drop((first, other));
-    for elector in &mut electors {
-        drop(within(30_000, elector.campaign()).await.unwrap());
-    }
-    let stopping = locks.clone();
-    let stopped = poll_with_panicking_waker(Box::pin(async move { stopping.shutdown().await }));
+    drop(first);
+    drop(other);
+    drop(within(30_000, first_elector.campaign()).await.unwrap());
+    drop(within(30_000, other_elector.campaign()).await.unwrap());
+    let client = locks.clone();
+    let _shutdown = register(&panicking_waker(), async move { client.shutdown().await });
     within(30_000, locks.shutdown()).await;
-    drop((waits, responses, stopped));
 }
 
 /// A panic payload that panics again when it is dropped.
@@ -113,75 +118,96 @@ impl Wake for WakerWithPayload {
     }
 }
 
-/// The keeper must not drop the payload of a task's panic. That would end the keeper, and all leases of the client.
+/// The keeper must not drop the payload of a waker's panic. That would end the keeper, and all leases of the client.
 #[tokio::test(start_paused = true)]
 async fn waker_panic_payload_does_not_reach_keeper() {
     let locks = candidate().await;
     let held = locks.acquire("held").await.unwrap();
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
-    let (reader, candidate, stopper) = (locks.clone(), locks.clone(), elector.clone());
-    let waits: [Pin<Box<dyn Future<Output = bool>>>; 3] = [
-        Box::pin(async move { reader.get("held").await.is_ok() }),
-        Box::pin(async move { candidate.try_acquire("held").await.is_ok() }),
-        Box::pin(async move {
-            stopper.shutdown().await;
-            true
-        }),
-    ];
     let waker = Waker::from(Arc::new(WakerWithPayload));
-    let waits = waits.map(|mut wait| {
-        assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        wait
-    });
+
+    let client = locks.clone();
+    let _get = register(&waker, async move { client.get("held").await });
+    let client = locks.clone();
+    let _try = register(&waker, async move { client.try_acquire("held").await });
+    let same_elector = elector.clone();
+    let _shutdown = register(&waker, async move { same_elector.shutdown().await });
     drop(leadership);
-    // Another task waits for the same event with a working waker.
+
+    // This task waits for the same shutdown, with a working waker.
     within(30_000, elector.shutdown()).await;
     sleep(30_000).await;
-    assert!(held.is_valid() && held.end_reason().is_none());
-    assert!(within(30_000, locks.get("held")).await.unwrap().is_some(), "the keeper continues");
-    drop(waits);
+    assert_valid(&held);
+    assert_eq!(held.end_reason(), None);
+    let record = within(30_000, locks.get("held")).await.expect("the keeper must still serve requests");
+    assert!(record.is_some(), "the held lock must have a record");
 }
 
-/// Calls back into the client when it is woken, and drops its handles.
-struct ReentrantWaker(std::sync::Mutex<Option<(Elector, dynamo_elector::LockClient)>>);
+/// Calls back into the client when it is woken, and then drops its handles.
+struct ReentrantWaker {
+    handles: Mutex<Option<(Elector, LockClient)>>,
+    /// The keeper contains a waker's panic, so only this flag shows that the waker's assertions have passed.
+    has_finished: AtomicBool,
+}
 
 impl Wake for ReentrantWaker {
     fn wake(self: Arc<Self>) {
-        let Some((elector, locks)) = self.0.lock().unwrap().take() else { return };
-        assert!(elector.status().latest().epoch > 0 && elector.health().is_live);
-        drop((elector.leadership(), elector.transitions(), elector.status(), locks.held()));
+        let Some((elector, locks)) = self.handles.lock().unwrap().take() else { return };
+
+        assert_in_range("epoch of the status", elector.status().latest().epoch, 1..);
+        assert!(elector.health().is_live, "the elector should be live: {:?}", elector.health());
+        drop(elector.leadership());
+        drop(elector.transitions());
+        drop(elector.status());
+        drop(locks.held());
         elector.resume();
-        for mut call in [Box::pin(elector.shutdown()) as Pin<Box<dyn Future<Output = ()>>>, Box::pin(elector.pause())] {
-            let _ = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        }
+
+        let mut context = Context::from_waker(Waker::noop());
+        let _ = Box::pin(elector.shutdown()).as_mut().poll(&mut context);
+        let _ = Box::pin(elector.pause()).as_mut().poll(&mut context);
+        self.has_finished.store(true, Ordering::Relaxed);
     }
 }
 
-/// The client holds no mutex while a waker runs.
+/// The client holds no mutex while a waker runs, so a waker that calls the client does not deadlock.
 #[tokio::test(start_paused = true)]
 async fn waker_may_call_back_into_the_client() {
+    #[derive(Debug)]
+    enum WokenBy {
+        Cancellation,
+        StatusChange,
+        Transition,
+        Reply,
+    }
     let locks = candidate().await;
     let held = locks.acquire("held").await.unwrap();
-    for case in 0..4 {
+
+    for woken_by in [WokenBy::Cancellation, WokenBy::StatusChange, WokenBy::Transition, WokenBy::Reply] {
+        let _case = case!(woken_by);
         let elector = Elector::builder(&locks, "e").build().unwrap();
         let leadership = within(30_000, elector.campaign()).await.unwrap();
-        let (mut status, mut transitions, cancelled) =
-            (elector.status(), elector.transitions(), leadership.cancelled());
-        let reader = locks.clone();
-        let mut wait: Pin<Box<dyn Future<Output = ()>>> = match case {
-            0 => Box::pin(cancelled),
-            1 => Box::pin(async move { drop(status.changed().await) }),
-            2 => Box::pin(async move { drop(transitions.next().await) }),
-            _ => Box::pin(async move { drop(reader.get("e").await) }),
+        let mut status = elector.status();
+        let mut transitions = elector.transitions();
+        let client = locks.clone();
+        let handles = Mutex::new(Some((elector, locks.clone())));
+        let reentrant = Arc::new(ReentrantWaker { handles, has_finished: AtomicBool::new(false) });
+        let waker = Waker::from(Arc::clone(&reentrant));
+        let registered = match woken_by {
+            WokenBy::Cancellation => register(&waker, leadership.cancelled()),
+            WokenBy::StatusChange => register(&waker, async move { status.changed().await.is_ok() }),
+            WokenBy::Transition => register(&waker, async move { transitions.next().await }),
+            WokenBy::Reply => register(&waker, async move { client.get("e").await }),
         };
-        let calls = Arc::new(ReentrantWaker(std::sync::Mutex::new(Some((elector, locks.clone())))));
-        assert!(wait.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&calls)))).is_pending());
+
         locks.force_release("e").await.unwrap();
         within(30_000, leadership.cancelled()).await;
         sleep(1_000).await;
-        assert!(calls.0.lock().unwrap().is_none(), "case {case}: the waker must run");
-        drop((wait, leadership));
-        assert!(held.is_valid() && within(30_000, locks.get("e")).await.is_ok(), "case {case}");
+
+        assert!(reentrant.has_finished.load(Ordering::Relaxed), "the waker was never woken, or has panicked");
+        drop(registered);
+        drop(leadership);
+        assert_valid(&held);
+        within(30_000, locks.get("e")).await.expect("the keeper must still serve requests");
     }
 }
