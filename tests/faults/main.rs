@@ -78,6 +78,7 @@ mod pair;
 mod partitions;
 mod random;
 mod random_ends;
+mod reconnects;
 mod records;
 mod shards;
 mod soak;

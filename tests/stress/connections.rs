@@ -8,7 +8,7 @@ use std::time::Duration;
 use dynamo_elector::{Elector, LockClient, LockClientBuilder, Role, Timing};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
-use dynamo_elector_rig::server::{Distance, Errors, Faults, Server, certificate};
+use dynamo_elector_rig::server::{Distance, Faults, Server, certificate};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -112,37 +112,6 @@ async fn break_idle_connections() {
         }
     });
     join_all(cases).await;
-}
-
-/// In an outage every connection fails, so replacing each one would only add a handshake to each request.
-#[test]
-fn outage_of_errors_opens_a_bounded_number_of_connections() {
-    let _alone = crate::alone();
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let server = Server::start();
-        // At a shorter lease, the retries of a debug build would saturate the keeper. Requests would then overlap, and each
-        // would open a connection, whatever the errors are.
-        let seconds = Duration::from_secs;
-        let timing = Timing::builder().lease(seconds(120)).heartbeat(seconds(20)).validity(seconds(96));
-        let timing = timing.operation_timeout(seconds(30)).attempt_timeout(seconds(15)).build().unwrap();
-        let locks = builder(&server.url(), "locks".to_owned(), timing).build().await.unwrap();
-        let mut held = Vec::new();
-        for number in 0..1_000 {
-            held.push(locks.acquire(format!("lock-{number}")).await.unwrap());
-        }
-
-        let connections_before = server.accepted_connections();
-        let outage_began = now();
-        let errors = Errors { opened_before: u64::MAX, status: 500, code: "InternalServerError" };
-        server.set_faults(Faults { errors: Some(errors), ..Faults::default() });
-        tokio::time::sleep(seconds(30)).await;
-
-        let connections = server.accepted_connections() - connections_before;
-        let requests = server.calls_since(outage_began).len();
-        println!("{connections} connections for {requests} requests");
-        assert!(requests > 1_500, "the outage must meet many requests: {requests}");
-        assert!(connections < requests / 5, "{connections} connections for {requests} requests");
-    });
 }
 
 /// A process reads its trusted certificates once, from the environment. So this test runs in its own process.

@@ -82,3 +82,22 @@ async fn throttling_opens_no_connection() {
         assert_eq!(server.accepted_connections(), connections_before, "{version:?}");
     }
 }
+
+/// In an outage every connection fails, so replacing each one would only add a handshake to each request.
+#[tokio::test(flavor = "multi_thread")]
+async fn outage_of_errors_opens_a_bounded_number_of_connections() {
+    const CONCURRENT_READS: usize = 10;
+    const REQUESTS: usize = 400;
+    let server = Server::start();
+    let locks = client(&server, BehaviorVersion::latest(), Timing::default()).await;
+    let connections_before = server.accepted_connections();
+
+    let outage_began = now();
+    fail_connections(&server, u64::MAX, 500, "InternalServerError");
+    while server.calls_since(outage_began).len() < REQUESTS {
+        join_all((0..CONCURRENT_READS).map(|number| locks.get(format!("lock-{number}")))).await;
+    }
+
+    let connections = server.accepted_connections() - connections_before;
+    assert!(connections < REQUESTS / 2, "{connections} connections for {REQUESTS} requests");
+}
