@@ -511,11 +511,12 @@ groups:
           summary: "{{ $labels.instance }} has refused the new crontab of {{ $labels.name }}, and keeps the old one."
           runbook_url: docs/runbook.md#crontabreloadfailed
 
-      # The shards that are not paused, minus those that processes report as their own.
+      # The shards that are not paused, minus those that processes report as their own. A member that can't read the map reports
+      # no pause, so the member that knows of the most paused shards counts.
       - record: dynamo_elector:shards_not_owned
         expr: |-
           round(
-            max by (namespace, table, name) (
+            min by (namespace, table, name) (
               leader_election_shards{table!=""} * (1 - leader_election_operator_paused_ratio{table!=""})
               and leader_election_shard_members{table!=""} > 0
             )

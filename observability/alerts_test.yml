@@ -700,6 +700,20 @@ tests:
             exp_annotations:
               summary: "2 shards of e have no owner. Requests fail."
               runbook_url: docs/runbook.md#shardsunowned
+  - name: one member can't read the map, and so reports no pause, while the other member confirms the pause
+    interval: 1m
+    input_series:
+      - {series: 'leader_election_shards{table="t", name="e", instance="blind"}', values: '4x10'}
+      - {series: 'leader_election_shard_members{table="t", name="e", instance="blind"}', values: '2x10'}
+      - {series: 'leader_election_shards_owned{table="t", name="e", instance="blind"}', values: '1x10'}
+      - {series: 'leader_election_operator_paused_ratio{table="t", name="e", instance="blind"}', values: '0x10'}
+      - {series: 'leader_election_shard_map_errors_total{table="t", name="e", instance="blind"}', values: '0+9x10'}
+      - {series: 'leader_election_shards{table="t", name="e", instance="reads"}', values: '4x10'}
+      - {series: 'leader_election_shard_members{table="t", name="e", instance="reads"}', values: '2x10'}
+      - {series: 'leader_election_shards_owned{table="t", name="e", instance="reads"}', values: '1x10'}
+      - {series: 'leader_election_operator_paused_ratio{table="t", name="e", instance="reads"}', values: '0.5x10'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: ShardsUnowned}
   - name: a paused election does not excuse a group of the same name, nor a paused group an election
     interval: 1m
     input_series:
