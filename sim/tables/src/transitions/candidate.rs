@@ -167,7 +167,10 @@ fn failed(times: u32, ran: u64) -> WorkFailures {
 fn pause_falls_without_a_jump_as_work_runs_longer() {
     let pauses: Vec<f64> = (0..6_000).map(|ran| failed(10, ran * 10).pause(1.0).as_secs_f64()).collect();
     assert_eq!([pauses[0], pauses[150], pauses[300], pauses[450], pauses[5_999]], [64.0, 16.0, 4.0, 1.0, 1.0]);
-    assert!(pauses.windows(2).all(|pair| pair[1] <= pair[0] && pair[1] > 0.99 * pair[0]));
+    for pair in pauses.windows(2) {
+        assert!(pair[1] <= pair[0], "the pause rises: {pair:?}");
+        assert!(pair[1] > 0.99 * pair[0], "the pause jumps: {pair:?}");
+    }
     assert_eq!(failed(10, 0).after_failure(Duration::MAX, ms(1_000)).pause(1.0), ms(1_000));
 }
 

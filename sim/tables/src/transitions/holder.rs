@@ -273,7 +273,8 @@ fn release_retries_stop_at_lease_end() {
 fn write_conditions_list_possible_current_versions() {
     let mut holder = Scripted::claim(None, 1, timing(), 0);
     let claim = holder.begin(SentAt(at(0)), version("a"));
-    assert!(claim.or_absent && claim.kind == WriteKind::Claim { fencing_token: 1 });
+    assert!(claim.or_absent, "{claim:?}");
+    assert_eq!(claim.kind, WriteKind::Claim { fencing_token: 1 });
     assert_eq!(*claim.accepted_versions, [version("a")], "a creation names itself, so that repeating it is harmless");
     holder.respond(&Response::Unknown, 100, 0.0);
     let again = holder.begin(SentAt(at(200)), version("b"));

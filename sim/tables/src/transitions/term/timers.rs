@@ -7,12 +7,14 @@ use super::*;
 #[test]
 fn requested_heartbeats_wait_for_room() {
     let mut driven = Driven::new(policy());
-    assert!(driven.term.takes_heartbeat(&driven.holder) && driven.term.takes_data(&driven.holder, at(100)));
+    assert!(driven.term.takes_heartbeat(&driven.holder));
+    assert!(driven.term.takes_data(&driven.holder, at(100)));
     driven.on(100, &HeartbeatRequested);
     assert_eq!(driven.holder.step(at(100)), Step::Send);
     assert!(driven.term.takes_heartbeat(&driven.holder));
     let next = 100 + H / 4;
-    assert!(!driven.term.takes_data(&driven.holder, at(next - 1)) && driven.term.takes_data(&driven.holder, at(next)));
+    assert!(!driven.term.takes_data(&driven.holder, at(next - 1)));
+    assert!(driven.term.takes_data(&driven.holder, at(next)));
     driven.after(&[(100, Holder(In::Send(100, "b"))), (200, HeartbeatRequested), (200, Holder(In::Send(200, "c")))]);
     assert!(!driven.term.takes_heartbeat(&driven.holder), "two are in flight");
     driven.on(300, &HeartbeatRequested);
