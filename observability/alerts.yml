@@ -2,6 +2,7 @@
 #
 # Thresholds and `for:` fit the default timing: 10 s lease, 8 s validity, failover after a crash in about 12.5 s at worst.
 # With a scrape every 30 s or less, a critical alert fires within five minutes when work stands still and nobody meant it.
+# The alerts for a single job take up to six minutes.
 #
 # The labels (namespace, table, name) identify an election or a group of shards, and a missing label counts as empty.
 # docs/observability.md has the commands that add and remove a label. `table!=""` leaves out the series of other programs,
@@ -19,8 +20,8 @@ groups:
         expr: |-
           leader_election_master_status{table!=""} > 0 or leader_election_draining{table!=""} > 0
 
-      # The current term has lasted a minute: its holder had the same fencing token a minute ago.
-      # A holder without that gauge, as with election_labels(false), always counts.
+      # The current term has lasted a minute: its holder had the same fencing token a minute ago. [15m] bridges missed scrapes.
+      # A holder always counts if it has no such gauge, because its client merges the series of all its elections.
       - record: dynamo_elector:lasting_leader
         expr: |-
           sum by (namespace, table, name) (
@@ -66,9 +67,11 @@ groups:
             Requests fail: {{ .Labels.kind }}.{{ end }}
             {{- if printf "leader_election_paused{%s} > 0" $this | query }}
             A candidate is paused, or its --check fails.{{ end }}
+            {{- /* A term has failed, and the counter is new or has changed within six minutes. */}}
             {{- $failed := printf `leader_election_terms_ended_total{%s, reason="work_failed"}` $this }}
             {{- if printf "max_over_time(%[1]s[6m]) > 0 unless %[1]s == %[1]s offset 6m" $failed | query }}
             Its work fails.{{ end }}
+            {{- /* Within five minutes there was a moment without any report, although the election is older. */}}
             {{- $reported := printf "leader_election_master_status{%s}" $this }}
             {{- if printf "count_over_time(absent(%[1]s)[5m:15s]) and on () last_over_time(%[1]s[1d] offset 5m)" $reported | query }}
             Its processes restart, or are gone.{{ end }}
@@ -127,7 +130,8 @@ groups:
         expr: |-
           max by (namespace, table, name) (max_over_time(leader_election_shards{table!=""}[1d])) > 0
 
-      # For a minute, one process has had a shard whose work has not failed. A reset of its counters shows that it has restarted.
+      # For a minute, one process has had a shard whose work has not failed: five samples, 15 s apart. A reset of its
+      # count of requests shows that it has restarted. That counter belongs to the process, and so has no `name`.
       - record: dynamo_elector:group_working
         expr: |-
           group by (namespace, table, name) (
@@ -249,8 +253,10 @@ groups:
       - alert: LeaderElectionFlapping
         expr: |-
           dynamo_elector:terms_begun:increase15m > 5
-          unless dynamo_elector:terms_begun:increase15m
-          - sum by (namespace, table, name) (increase(leader_election_terms_ended_total{table!="", reason="max_term"}[15m])) <= 5
+          unless (
+            dynamo_elector:terms_begun:increase15m
+            - sum by (namespace, table, name) (increase(leader_election_terms_ended_total{table!="", reason="max_term"}[15m]))
+          ) <= 5
         labels:
           severity: warning
         annotations:
@@ -342,7 +348,8 @@ groups:
         expr: |-
           sum by (namespace, table, name, kind) (rate(leader_election_store_failures_total{table!="", kind=~"throttled|unavailable"}[5m]))
 
-      # While a process leads, failures must last for five minutes. Without a leader, any failure counts.
+      # While a process leads, the rate of failures must be high now, and have been so four minutes ago.
+      # Without a leader, any failure counts.
       - alert: LeaderElectionStoreErrors
         expr: |-
           (dynamo_elector:transient_failures:rate5m > 0.1 and dynamo_elector:transient_failures:rate5m offset 4m > 0.1)
@@ -421,7 +428,8 @@ groups:
           summary: "Clients of {{ $labels.instance }} can't do their work: {{ $labels.kind }}."
           runbook_url: docs/runbook.md#sidecarclientsfailing
 
-      # When a job is due, according to the leader. Without a leader, the latest report of the last day counts. 0: the job is paused.
+      # When a job is due, according to the leader. Without a leader, the latest time that any process has reported
+      # within a day counts. 0: the job is paused.
       - record: dynamo_elector:job_due_timestamp_seconds
         expr: |-
           max by (namespace, table, name, job_name) (
@@ -545,7 +553,7 @@ groups:
             Requests fail.{{ end }}
           runbook_url: docs/runbook.md#shardsunowned
 
-      # One process has been a member of the group for a minute.
+      # One process has been a member of the group for a minute: five samples, 15 s apart.
       - record: dynamo_elector:lasting_member
         expr: |-
           group by (namespace, table, name) (count_over_time((leader_election_shard_members{table!=""} > 0)[75s:15s]) >= 5)
@@ -584,6 +592,7 @@ groups:
           summary: "The work of shards of {{ $labels.name }} keeps failing."
           runbook_url: docs/runbook.md#shardsfailing
 
+      # A shard fails soon after each start, keeps crashing its owners, or has exceeded its stall timeout.
       - alert: ShardsStalled
         expr: sum by (namespace, table, name) (max_over_time(leader_election_shards_stalled{table!=""}[1m])) > 0
         for: 4m
