@@ -77,7 +77,8 @@ impl Elector {
         status_receiver(self.status())
     }
 
-    /// Every transition from now on, in order. Ends after [`Transition::Stopped`](crate::Transition::Stopped).
+    /// Every transition from now on, in order. Ends after [`Transition::Stopped`](crate::Transition::Stopped), or when the
+    /// elector no longer exists.
     ///
     /// The buffer holds 256 transitions. A reader that lags further behind gets
     /// [`Transition::Missed`](crate::Transition::Missed). A leader's advertised data is shared with the status, not
@@ -153,8 +154,8 @@ impl Elector {
         self.status().wait_for_some(if_leader).await.map_err(stopped_error)
     }
 
-    /// Waits until a leader is known, which may be this process. Use it to forward requests that only the leader
-    /// serves.
+    /// Waits until a leader is known, which may be this process, also while it releases its lease. To forward requests
+    /// that only the leader serves, use [`Status::leader_elsewhere`].
     ///
     /// # Errors
     ///

@@ -65,7 +65,8 @@ impl Elector {
     /// the limit stays valid for at least one more operation timeout, minus the latency of the last response.
     ///
     /// It is also not ready once its writes have been failing for that long, even if DynamoDB responds to its reads.
-    /// A paused elector then tests its writes every ten poll periods, so that it notices a repair.
+    /// A denied request makes it unready at once. After a failed write, a paused elector tests its writes every ten poll
+    /// periods, so that it notices a repair.
     ///
     /// An elector with a schedule is not ready while access to the records of that schedule is denied.
     ///

@@ -91,7 +91,8 @@ impl Observer {
     }
 
     /// The transitions of all elections from now on, each with the name of its election. Those of one election are in
-    /// order.
+    /// order. The stream ends when the observer is dropped. After a shutdown of the lock client, each election's last
+    /// transition is [`Stopped`](crate::Transition::Stopped).
     ///
     /// A leader that was found before the stream was created is only in its [`status`](Self::status). To miss none,
     /// create the stream first, then read the status.
