@@ -33,7 +33,7 @@ mod term_history;
 mod watchdog;
 mod write_failures;
 
-/// The atomics that `deadline.rs` uses. The simulator includes that file with the atomics of a model checker instead.
+/// The atomics of `deadline.rs` and `state/handshake.rs`. The simulator includes both with the atomics of a model checker.
 mod atomic {
     pub(super) use std::sync::atomic::{AtomicU64, Ordering};
 }

@@ -43,7 +43,8 @@ async fn search(context: &Context, key: &Key) {
     loop {
         context.clock.sleep_until(context.clock.now().after(LeftoverSearch::PERIOD)).await;
 
-        let is_read_due = context.sweeps.lock().get_mut(key).and_then(|sweep| sweep.reads(context.clock.now()));
+        let is_read_due =
+            context.sweeps.lock().get_mut(key).and_then(|sweep| sweep.begin_due_read(context.clock.now()));
         match is_read_due {
             // A failure needs no retry of its own, because the next scheduled read tries again.
             Some(true) => _ = delete_if_leftover(context, key).await,

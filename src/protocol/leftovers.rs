@@ -124,8 +124,8 @@ impl LeftoverSearch {
         }
     }
 
-    /// Whether to read the record now. `None` when the search is over.
-    pub(crate) fn reads(&mut self, now: Moment) -> Option<bool> {
+    /// Counts a read as made if one is due, and returns whether the caller must send it. `None` when the search is over.
+    pub(crate) fn begin_due_read(&mut self, now: Moment) -> Option<bool> {
         // A leftover is forgotten once its last read has been made.
         let last_read = self.last_read;
         self.leftovers.retain(|leftover| last_read < leftover.since.after(MAX_REQUEST_DELAY));

@@ -47,7 +47,7 @@ fn search_after(acquisition: CreatingWrites, over: u64) -> LeftoverSearch {
 fn run(search: &mut LeftoverSearch, from: u64) -> (Vec<u64>, u64) {
     let mut reads = Vec::new();
     for now in (1..200).map(|seconds| from + seconds * 1_000) {
-        match search.reads(at(now)) {
+        match search.begin_due_read(at(now)) {
             Some(true) => reads.push(now),
             Some(false) => {}
             None => return (reads, now),
@@ -80,7 +80,7 @@ fn record_is_kept_unless_the_user_wants_it_deleted() {
     let mut kept = CreatingWrites::default();
     kept.sent(&write(Sent::CreatingClaim, "a"), SentAt(at(0)), false);
     assert_eq!(kept.deleted_version(), None);
-    assert_eq!(search_after(kept.clone(), OVER).reads(at(OVER + 1_000)), None);
+    assert_eq!(search_after(kept.clone(), OVER).begin_due_read(at(OVER + 1_000)), None);
 
     // The user may ask for the deletion as late as with the release.
     let mut deleted = kept;
@@ -117,7 +117,7 @@ fn write_is_searched_for_only_if_it_may_be_left() {
             acquisition.on_response(&version("a"), ms(ATTEMPT_TIMEOUT), at(time));
         }
 
-        let is_searched_for = search_after(acquisition, over).reads(at(over)).is_some();
+        let is_searched_for = search_after(acquisition, over).begin_due_read(at(over)).is_some();
         assert_eq!(is_searched_for, expected, "{what}");
     }
 }
