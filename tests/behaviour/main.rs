@@ -1,8 +1,5 @@
 //! Locks and electors with the real SDK and the embedded engine, in simulated time.
 //!
-//! A comment that begins with the name of another lock client, such as "Go:", describes a defect of that client. The test
-//! below it shows that this crate is free of it.
-//!
 //! A test here uses a client with an IAM role, such as `candidate()`, and fails if that role's policy in `iam/` denies
 //! a request.
 

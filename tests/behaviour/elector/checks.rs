@@ -54,7 +54,11 @@ pub(super) fn assert_valid(leadership: &Leadership) {
 
 #[track_caller]
 pub(super) fn assert_invalid(leadership: &Leadership) {
-    assert!(!leadership.is_valid(), "the leadership must be invalid, but is valid for {:?}", leadership.remaining());
+    assert!(
+        !leadership.is_valid(),
+        "is_valid() must be false, but is true; remaining() is {:?}",
+        leadership.remaining()
+    );
 }
 
 /// Checks that the record exists and is marked as released.

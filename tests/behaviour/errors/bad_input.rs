@@ -204,8 +204,8 @@ fn record_with(version: Option<AttributeValue>, mark: Option<AttributeValue>) ->
     fields.into_iter().chain(version).chain(mark.map(|mark| ("isReleased", mark))).collect()
 }
 
-/// Go: a record without a version, or with an `isReleased` other than "1", is neither held nor free. Acquiring it never
-/// ends and ignores every timeout.
+/// This crate must not have this defect of the Go client: a record without a version, or with an `isReleased` other
+/// than "1", is neither held nor free. Acquiring it never ends and ignores every timeout.
 #[tokio::test(start_paused = true)]
 async fn acquire_ends_on_malformed_version_or_release_mark() {
     let marks = [text("0"), text("true"), text(""), AttributeValue::N("1".into()), AttributeValue::Bool(false)];

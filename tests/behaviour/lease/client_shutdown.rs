@@ -178,8 +178,8 @@ async fn guarded_work_is_dropped_before_release() {
     assert_eq!(end_reason, Some(EndReason::ShutDown));
 }
 
-/// Go: closing a client waits until a running acquisition has ended, and meanwhile stops the heartbeats of all held
-/// locks.
+/// This crate must not have this defect of the Go client: closing a client waits until a running acquisition has ended,
+/// and meanwhile stops the heartbeats of all held locks.
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_pending_acquisition() {
     for read_hangs in [false, true] {
@@ -263,7 +263,8 @@ async fn release_during_shutdown_reports_released_only_if_its_data_is_stored() {
     }
 }
 
-/// Java: after one failed release, the other locks are renewed forever.
+/// This crate must not have this defect of the Java client: after one failed release, the other locks are renewed
+/// forever.
 #[tokio::test(start_paused = true)]
 async fn shutdown_with_failed_release_stops_all_heartbeats() {
     let locks = lock_user().await;

@@ -359,7 +359,8 @@ async fn release_fails_pending_heartbeat() {
     assert_in_range("time until the heartbeat fails", start.elapsed(), ..=millis(2_100));
 }
 
-/// Java: `isExpired()` becomes false again when a delayed heartbeat arrives after 60 s.
+/// This crate must not have this defect of the Java client: `isExpired()` becomes false again when a delayed heartbeat
+/// arrives after 60 s.
 #[tokio::test(start_paused = true)]
 async fn heartbeat_applied_late_does_not_revive_lock() {
     let [one, two] = lock_user().pair().await;
@@ -433,8 +434,9 @@ async fn slow_responses_do_not_extend_deadline() {
     }
 }
 
-/// Go: a heartbeat was applied although it failed, and is repeated with the same version. The holder counts from the
-/// second send and followers count from the first, so there are two holders.
+/// This crate must not have this defect of the Go client: a heartbeat was applied although it failed, and is repeated
+/// with the same version. The holder counts from the second send and followers count from the first, so there are two
+/// holders.
 #[tokio::test(start_paused = true)]
 async fn deadline_counts_from_first_send_of_heartbeat() {
     let [one, two] = lock_user().pair().await;
@@ -482,8 +484,9 @@ async fn deadline_counts_from_first_send_of_heartbeat() {
     assert_in_range("time from the first send to the takeover", sent_at.elapsed(), LEASE..LEASE + millis(1_100));
 }
 
-/// Go, Java: a heartbeat was applied although it failed, so the next heartbeat expects an old version and is refused.
-/// The lock is lost, and its record blocks all clients for a lease.
+/// This crate must not have this defect of the Go and Java clients: a heartbeat was applied although it failed, so the
+/// next heartbeat expects an old version and is refused. The lock is lost, and its record blocks all clients for a
+/// lease.
 #[tokio::test(start_paused = true)]
 async fn heartbeat_applied_without_response_is_no_loss() {
     let [one, two] = lock_user().pair().await;

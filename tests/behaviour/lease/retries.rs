@@ -122,7 +122,8 @@ async fn requested_heartbeat_is_retried_after_an_older_one_succeeds() {
     }
 }
 
-/// Go: after one failed release, `Lock.Close()` can never release the lock.
+/// This crate must not have this defect of the Go client: after one failed release, `Lock.Close()` can never release
+/// the lock.
 #[tokio::test(start_paused = true)]
 async fn failed_release_is_retried_until_it_succeeds() {
     for fault in [Fault::ServerError, Fault::Throttle, Fault::ConnectError, Fault::AccessDenied, Fault::LoseResponse] {
@@ -140,7 +141,7 @@ async fn failed_release_is_retried_until_it_succeeds() {
     }
 }
 
-/// Rust crates: the first error ends all renewals, without any report.
+/// This crate must not have this defect of other Rust crates: the first error ends all renewals, without any report.
 #[tokio::test(start_paused = true)]
 async fn failed_renewal_is_reported_and_retried() {
     for fault in [Fault::ServerError, Fault::Throttle, Fault::ConnectError, Fault::AccessDenied, Fault::LoseRequest] {
@@ -165,7 +166,8 @@ async fn failed_renewal_is_reported_and_retried() {
     }
 }
 
-/// Go: if the record disappears while a heartbeat is retried, the client panics on a nil pointer.
+/// This crate must not have this defect of the Go client: if the record disappears while a heartbeat is retried, the
+/// client panics on a nil pointer.
 #[tokio::test(start_paused = true)]
 async fn record_deleted_during_retry_is_reported_as_loss() {
     /// The request that finds the record missing.

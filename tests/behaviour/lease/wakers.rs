@@ -147,7 +147,7 @@ async fn waker_panic_payload_does_not_reach_keeper() {
 /// Calls back into the client when it is woken, and then drops its handles.
 struct ReentrantWaker {
     handles: Mutex<Option<(Elector, LockClient)>>,
-    /// The keeper contains a waker's panic, so only this flag shows that the waker's assertions have passed.
+    /// The client catches a waker's panic, so only this flag shows that the waker's assertions have passed.
     has_finished: AtomicBool,
 }
 

@@ -272,7 +272,8 @@ async fn lock_is_invalid_while_release_is_in_flight() {
     shutdown.await.unwrap();
 }
 
-/// Rust crates: leases are stored and compared as wall-clock times in whole seconds.
+/// This crate must not have this defect of other Rust crates: leases are stored and compared as wall-clock times in
+/// whole seconds.
 #[tokio::test(start_paused = true)]
 async fn leases_have_millisecond_precision_without_wall_clock() {
     for (lease, wall_clock) in [(millis(1_500), "2000-01-01T00:00:00Z"), (millis(2_700), "9999-01-01T00:00:00Z")] {

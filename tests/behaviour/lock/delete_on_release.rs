@@ -69,7 +69,8 @@ async fn record_of_a_cancelled_claim_is_removed() {
     }
 }
 
-/// The network duplicates a claim that was answered in time, so the client has no reason to look for the copy's record.
+/// The network repeats a claim after the release has deleted the record, which creates the record again. The client must
+/// recognise that record as its own leftover, and acquire the lock without waiting for a lease.
 #[tokio::test(start_paused = true)]
 async fn client_does_not_wait_for_a_copy_of_its_own_claim() {
     let locks = deleting_client().await;

@@ -286,7 +286,8 @@ async fn unpolled_guard_delays_release_until_drain_timeout() {
     assert_eq!(kind(work.await), ErrorKind::NotHeld);
 }
 
-/// Go: a heartbeat holds a mutex during its request, and `IsExpired()` waits for that mutex.
+/// This crate must not have this defect of the Go client: a heartbeat holds a mutex during its request, and
+/// `IsExpired()` waits for that mutex.
 #[tokio::test(start_paused = true)]
 async fn hanging_heartbeat_does_not_block_lock_queries() {
     let locks = lock_user().await;
@@ -313,8 +314,8 @@ async fn hanging_heartbeat_does_not_block_lock_queries() {
     assert_eq!(data, Some("d".into()));
 }
 
-/// Go: locks are identified by their keys. Releasing the handle of a lost lock stops the heartbeats of a newer lock of
-/// the same client.
+/// This crate must not have this defect of the Go client: locks are identified by their keys. Releasing the handle of a
+/// lost lock stops the heartbeats of a newer lock of the same client.
 #[tokio::test(start_paused = true)]
 async fn stale_handle_does_not_affect_new_lock() {
     let [one, two] = lock_user().pair().await;
@@ -341,7 +342,8 @@ async fn stale_handle_does_not_affect_new_lock() {
     assert_in_range("heartbeats of the new lock in 30 s", requests.count(), 11..);
 }
 
-/// Java: a client with the same owner name can release a record that it has only read.
+/// This crate must not have this defect of the Java client: a client with the same owner name can release a record that
+/// it has only read.
 #[tokio::test(start_paused = true)]
 async fn locks_are_not_shared_by_owner_name() {
     let one = lock_user().with(|settings| settings.owner("same")).await;
@@ -363,8 +365,8 @@ async fn locks_are_not_shared_by_owner_name() {
     assert!(!record.is_released(), "the holder's record was released: {record:?}");
 }
 
-/// Go, Java: a heartbeat was applied although it failed. The release then uses an old version, so it fails, and the
-/// record stays held.
+/// This crate must not have this defect of the Go and Java clients: a heartbeat was applied although it failed. The
+/// release then uses an old version, so it fails, and the record stays held.
 #[tokio::test(start_paused = true)]
 async fn release_succeeds_after_heartbeat_without_response() {
     // The lock is released while the heartbeat is in flight, or after the heartbeat has timed out.

@@ -149,8 +149,8 @@ async fn acquire_hundred_concurrently(locks: &LockClient) -> Result<Vec<Lock>, E
     join_all(acquisitions).await.into_iter().collect()
 }
 
-/// Go: a few workers send the heartbeats of all locks, and each round waits for the slowest request. With round trips
-/// of 100 ms on one core, 70 of 100 locks expired.
+/// This crate must not have this defect of the Go client: a few workers send the heartbeats of all locks, and each
+/// round waits for the slowest request. With round trips of 100 ms on one core, 70 of 100 locks expired.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn hundred_locks_are_renewed_on_time_despite_latency() {
@@ -184,7 +184,8 @@ async fn hundred_locks_are_renewed_on_time_despite_latency() {
     assert!(*peak <= 25, "{peak} heartbeats within 100 ms: {heartbeats:?}");
 }
 
-/// Java: one thread renews all locks in turn and waits up to 30 s for each. One hanging request loses every lock.
+/// This crate must not have this defect of the Java client: one thread renews all locks in turn and waits up to 30 s
+/// for each. One hanging request loses every lock.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn hanging_lock_does_not_delay_other_renewals() {

@@ -400,7 +400,8 @@ async fn monitor_does_not_fire_for_renewed_shorter_lease() {
     monitor.assert_not_fired();
 }
 
-/// Go: after a lock is lost, its handle still reports that it has not expired, and no callback runs.
+/// This crate must not have this defect of the Go client: after a lock is lost, its handle still reports that it has
+/// not expired, and no callback runs.
 #[tokio::test(start_paused = true)]
 async fn loss_is_reported_immediately_by_all_methods() {
     let locks = lock_user().await;
@@ -432,8 +433,8 @@ async fn loss_is_reported_immediately_by_all_methods() {
     assert_in_range("time until all methods report the loss", start.elapsed(), ..millis(10));
 }
 
-/// Go: its documentation recommends a warning at lease - 3 x heartbeat interval after the last heartbeat. That causes
-/// false alarms with a healthy store, in 20 of 20 runs.
+/// This crate must not have this defect of the Go client: its documentation recommends a warning at lease - 3 x
+/// heartbeat interval after the last heartbeat. That causes false alarms with a healthy store, in 20 of 20 runs.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn session_monitor_does_not_fire_while_renewals_succeed() {

@@ -361,7 +361,8 @@ async fn clock_set_back_does_not_extend_acquire_timeout() {
     assert_in_range("time until the timeout", start.elapsed(), ..=millis(10_000));
 }
 
-/// Go: if a write takes longer than the lease, the returned lock has already expired.
+/// This crate must not have this defect of the Go client: if a write takes longer than the lease, the returned lock has
+/// already expired.
 #[tokio::test(start_paused = true)]
 async fn expired_claim_is_never_returned_as_lock() {
     let locks = lock_user().await;
@@ -389,7 +390,8 @@ async fn expired_claim_is_never_returned_as_lock() {
     assert_eq!(lock.fencing_token().unwrap(), 2, "the client must discard the expired claim, and claim again");
 }
 
-/// Go: the first failed or throttled read ends an acquisition long before its timeout.
+/// This crate must not have this defect of the Go client: the first failed or throttled read ends an acquisition long
+/// before its timeout.
 #[tokio::test(start_paused = true)]
 async fn store_failures_do_not_shorten_acquire_timeout() {
     for (fault, expected) in [
@@ -416,8 +418,8 @@ async fn store_failures_do_not_shorten_acquire_timeout() {
     }
 }
 
-/// Go: the acquiring write is applied although it fails. The client finds the lock held by itself, and waits for a
-/// lease.
+/// This crate must not have this defect of the Go client: the acquiring write is applied although it fails. The client
+/// finds the lock held by itself, and waits for a lease.
 #[tokio::test(start_paused = true)]
 async fn claim_applied_without_response_does_not_block_client() {
     // An operation has two attempts, so two lost responses fail the whole operation.
