@@ -82,8 +82,8 @@ async fn failed_takeover_reports_the_store_error() {
     }
 }
 
-/// The time of the last heartbeat only makes the caller stay and watch the record. The takeover still waits for a whole
-/// lease.
+/// The last heartbeat is old by the wall clock, so the caller waits instead of reporting the lock as held. The takeover
+/// still comes only after the caller has watched the record for a whole lease.
 #[tokio::test(start_paused = true)]
 async fn first_call_gets_the_lock_of_a_holder_that_is_long_dead() {
     // In the last case, the holder's last heartbeat becomes a lease old during the wait.
