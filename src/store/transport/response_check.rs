@@ -23,6 +23,7 @@ use super::credentials::CredentialsCache;
 use super::failing_connections::FailingConnections;
 use super::host::Host;
 use super::operation::Op;
+use super::sdk_errors::REFUSED_CREDENTIALS;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::store::format::attribute::{self, Item};
 
@@ -189,23 +190,21 @@ fn is_dynamodb_output(body: &[u8]) -> bool {
     // A response usually begins with a known member, which can be recognised without a parser or an allocation.
     let is_first_member =
         |member: &&str| after_quote.strip_prefix(member.as_bytes()).is_some_and(|rest| rest.starts_with(b"\""));
-    MEMBERS.iter().any(is_first_member) || has_known_member(body)
+    MEMBERS.iter().any(is_first_member) || find_member(body, &MEMBERS).is_some()
 }
 
-fn has_known_member(object: &[u8]) -> bool {
+/// Finds the first top-level member of a JSON object that has one of these `names`, and returns the first token of its
+/// value.
+fn find_member<'a>(object: &'a [u8], names: &[&str]) -> Option<Token<'a>> {
     let mut json_tokens = json_token_iter(object).skip(1);
     while let Some(Ok(Token::ObjectKey { key, .. })) = json_tokens.next() {
-        if MEMBERS.contains(&key.as_escaped_str()) {
-            return true;
+        if names.contains(&key.as_escaped_str()) {
+            return json_tokens.next()?.ok();
         }
-        let Ok(()) = skip_value(&mut json_tokens) else { break };
+        skip_value(&mut json_tokens).ok()?;
     }
-    false
+    None
 }
-
-/// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
-const REFUSED_CREDENTIALS: [&str; 4] =
-    ["ExpiredTokenException", "ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
 
 /// The error codes for a wrong signature. The cause is a wrong clock, or a secret that was read during its rotation.
 const WRONG_SIGNATURE: [&str; 2] = ["InvalidSignatureException", "SignatureDoesNotMatch"];
@@ -226,15 +225,8 @@ fn error_code(response: &HttpResponse) -> Option<String> {
 
 /// The text of the top-level member `__type` or `code` of a JSON object.
 fn code_member(object: &[u8]) -> Option<String> {
-    let mut json_tokens = json_token_iter(object).skip(1);
-    while let Some(Ok(Token::ObjectKey { key, .. })) = json_tokens.next() {
-        if matches!(key.as_escaped_str(), "__type" | "code") {
-            let Some(Ok(Token::ValueString { value, .. })) = json_tokens.next() else { return None };
-            return Some(value.to_unescaped().ok()?.into_owned());
-        }
-        skip_value(&mut json_tokens).ok()?;
-    }
-    None
+    let Token::ValueString { value, .. } = find_member(object, &["__type", "code"])? else { return None };
+    Some(value.to_unescaped().ok()?.into_owned())
 }
 
 #[cfg(test)]

@@ -296,6 +296,10 @@ fn error_of_part(index: usize, reason: &CancellationReason) -> Option<Error> {
     Some(Error::new(kind, format!("TransactWriteItems was cancelled by its part {} ({why}): {advice}", index + 1)))
 }
 
+/// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
+pub(super) const REFUSED_CREDENTIALS: [&str; 4] =
+    ["ExpiredTokenException", "ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
+
 /// Classifies the error codes for wrong signatures, credentials and permissions. `None` for any other code.
 fn denied(request: &str, code: &str) -> Option<(ErrorKind, String)> {
     let operation = request.split(' ').next().unwrap_or(request);
@@ -307,7 +311,7 @@ fn denied(request: &str, code: &str) -> Option<(ErrorKind, String)> {
         ),
         // These codes are not `AccessDenied`, because a retry may succeed: sessions expire or are revoked in normal
         // operation, and the credentials cache asks its provider for new credentials.
-        "ExpiredTokenException" | "ExpiredToken" | "UnrecognizedClientException" | "InvalidClientTokenId" => (
+        _ if REFUSED_CREDENTIALS.contains(&code) => (
             ErrorKind::Credentials,
             format!(
                 "{request} was refused ({code}): the credentials have expired or were revoked; the provider is asked \
