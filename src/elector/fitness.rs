@@ -83,8 +83,7 @@ impl Elector {
     }
 
     fn set_unfit(&self, why: Option<&Error>) {
-        let has_changed = self.inner.publisher.is_unfit() != why.is_some();
-        self.inner.publisher.set_unfit(why);
+        let has_changed = self.inner.publisher.set_unfit(why);
         if has_changed {
             self.update_candidacy();
         }

@@ -331,12 +331,19 @@ impl StatusPublisher {
         self.facts.lock().unfit.is_some()
     }
 
-    /// Publishes the error that makes this process unfit, or with `None` that it is fit.
-    pub(super) fn set_unfit(&self, error: Option<&Error>) {
-        self.update(|facts, _| facts.unfit = error.map(StoreError::of));
+    /// Publishes the error that makes this process unfit, or with `None` that it is fit. Returns whether the
+    /// process has changed from fit to unfit, or back.
+    pub(super) fn set_unfit(&self, error: Option<&Error>) -> bool {
+        let mut has_changed = false;
+        self.update(|facts, _| {
+            has_changed = facts.unfit.is_some() != error.is_some();
+            facts.unfit = error.map(StoreError::of);
+        });
+
         if let Some(error) = error {
             self.record_failure(error, None);
         }
+        has_changed
     }
 
     /// Publishes the last status, whose role is `Stopped`. Only the first call has an effect, so the first reason
