@@ -9,7 +9,9 @@ const [elector, count, tokens] = [new Elector(process.argv[2]), Number(process.a
 let [spanMs, cancelled, ran] = [10, 0, 0];
 
 function step(lock) {
-  assert.ok(lock.remainingMs() > 0 && lock.fencingToken >= (tokens.get(lock.name) ?? 0));
+  const latest = tokens.get(lock.name) ?? 0;
+  assert.ok(lock.remainingMs() > 0, `a step runs after the end of the lease of ${lock.name}`);
+  assert.ok(lock.fencingToken >= latest, `a step of ${lock.name} has token ${lock.fencingToken} after ${latest}`);
   tokens.set(lock.name, lock.fencingToken);
   ran++;
 }

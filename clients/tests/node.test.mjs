@@ -12,7 +12,8 @@ const token = (lease) => lease.fencingToken;
 test("lock is renewed, and released also after an error", async () => {
   const name = "customer/a b&wait=1+é#";
   const work = async (lock) => {
-    assert.ok((await lock.sleep(2500)) && lock.name === name);
+    assert.equal(await lock.sleep(2500), true);
+    assert.equal(lock.name, name);
     assert.throws(() => lock.ensure(1000), Lost);
     await assert.rejects(elector.withLock(name, { waitMs: 200 }, token), (error) => error instanceof Busy && !!error.holder);
     throw new RangeError("broken");

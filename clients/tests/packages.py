@@ -126,7 +126,8 @@ def main(has_checks):
         shell(f"python3 -m venv venv; . venv/bin/activate; {line_with('pip install')}", folder)
         shell(line_with("npm install"), folder)
         manifest = json.loads((folder / "node_modules/dynamo-elector/package.json").read_text())
-        assert "scripts" not in manifest and "dependencies" not in manifest
+        assert "scripts" not in manifest, manifest
+        assert "dependencies" not in manifest, manifest
         for installed in ["venv/lib/*/site-packages/dynamo_elector-*/licenses", "node_modules/dynamo-elector-*"]:
             notices = shell(f"cat {installed}/licenses/NOTICES {installed}/licenses/NOTICES-rust.html", folder)
             assert all(name in notices for name in ["aws-sdk-dynamodb ", "AWS-LC", "Rust Standard Library"]), installed
