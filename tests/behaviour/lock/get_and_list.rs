@@ -155,7 +155,8 @@ async fn put_records(engine: &Embedded, count: usize) {
     }
 }
 
-/// In the Java and Go clients, one malformed record hides all other records.
+/// In the Java client, one malformed record ends the listing, which hides the other records of its page and all later
+/// pages. The Go client has no listing.
 #[tokio::test(start_paused = true)]
 async fn listing_returns_every_lock_once_despite_malformed_records() {
     let locks = admin().with(fence_record).await;

@@ -183,7 +183,7 @@ async fn excessive_safe_time_is_rejected_with_its_value_and_the_limit() {
     assert!(!locks.has_lock("job").unwrap(), "a rejected acquisition must not hold the lock");
 }
 
-/// The Java and Go clients skip a callback whose time has already passed.
+/// The Go client skips the callback if the lease has expired by the time its monitor wakes. The Java client runs it.
 #[tokio::test(start_paused = true)]
 async fn delayed_monitor_still_fires_once() {
     let locks = lock_user().await;
@@ -216,8 +216,8 @@ async fn monitor_fires_immediately_after_forced_release() {
     assert_eq!(monitor.assert_fired_once(), lost_at, "the monitor fires when the holder notices the loss");
 }
 
-/// In the Java and Go clients, the monitor of an earlier acquisition fires and ends a process that holds the lock
-/// again.
+/// In the Java and Go clients, a new acquisition does not stop the monitor of an earlier, lost one. Its callback can
+/// therefore run while the process holds the lock again.
 #[tokio::test(start_paused = true)]
 async fn earlier_monitor_does_not_fire_for_newer_lock() {
     let locks = lock_user().await;

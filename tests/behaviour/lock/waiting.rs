@@ -114,7 +114,8 @@ async fn failures_beyond_acquire_timeout_are_returned_in_time() {
     }
 }
 
-/// The Java and Go clients give up at the first read that fails.
+/// The Go client gives up at the first read that fails. The Java client keeps waiting after a client-side failure, such
+/// as a network error, or after exceeding the provisioned throughput, but gives up at other service errors.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn acquire_continues_through_temporary_failures() {
