@@ -23,7 +23,6 @@ use super::credentials::CredentialsCache;
 use super::failing_connections::FailingConnections;
 use super::host::Host;
 use super::operation::Op;
-use super::sdk_errors::REFUSED_CREDENTIALS;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::store::format::attribute::{self, Item};
 
@@ -205,6 +204,10 @@ fn find_member<'a>(object: &'a [u8], names: &[&str]) -> Option<Token<'a>> {
     }
     None
 }
+
+/// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
+pub(super) const REFUSED_CREDENTIALS: [&str; 4] =
+    ["ExpiredTokenException", "ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
 
 /// The error codes for a wrong signature. The cause is a wrong clock, or a secret that was read during its rotation.
 const WRONG_SIGNATURE: [&str; 2] = ["InvalidSignatureException", "SignatureDoesNotMatch"];

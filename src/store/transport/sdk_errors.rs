@@ -19,6 +19,7 @@ use aws_smithy_types::config_bag::{Storable, StoreReplace};
 
 use super::credentials::{NotSigned, RefusedForGood};
 use super::operation::Op;
+use super::response_check::REFUSED_CREDENTIALS;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::{catch_panic, catch_panic_message};
 use crate::store::error_text::{one_line, truncated, with_sources};
@@ -295,10 +296,6 @@ fn error_of_part(index: usize, reason: &CancellationReason) -> Option<Error> {
     };
     Some(Error::new(kind, format!("TransactWriteItems was cancelled by its part {} ({why}): {advice}", index + 1)))
 }
-
-/// The error codes for credentials that DynamoDB does not accept: expired, revoked or deleted.
-pub(super) const REFUSED_CREDENTIALS: [&str; 4] =
-    ["ExpiredTokenException", "ExpiredToken", "UnrecognizedClientException", "InvalidClientTokenId"];
 
 /// Classifies the error codes for wrong signatures, credentials and permissions. `None` for any other code.
 fn denied(request: &str, code: &str) -> Option<(ErrorKind, String)> {
