@@ -12,10 +12,11 @@ use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
 use aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::{Elector, Fence, Leadership, LockClient, Timing, WorkResult};
+use dynamo_elector::{Elector, Fence, Leadership, LeadershipView, LockClient, Timing, WorkResult};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::{client, config, permanent};
 use rustix::process::Signal;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::jobs;
@@ -63,8 +64,9 @@ pub(crate) fn run() {
         let (elector_of_checks, journal_of_checks) = (elector.clone(), Arc::clone(&journal));
         let is_over = Arc::new(AtomicBool::new(false));
         let is_over_for_checks = Arc::clone(&is_over);
+        let runtime = Handle::current();
         let checks = std::thread::spawn(move || {
-            record_beliefs(&elector_of_checks, &journal_of_checks, &is_over_for_checks);
+            record_beliefs(&elector_of_checks, &journal_of_checks, &is_over_for_checks, &runtime);
         });
         let writer = Arc::new(Writer {
             client: plain_client(&endpoint),
@@ -97,13 +99,16 @@ fn plain_client(endpoint: &str) -> Client {
 /// Calls `is_valid()` continuously, on a thread outside the runtime. A belief lasts from after the first check that
 /// returned `true` to before the last one. So a pause between the clock read and the result cannot make it too long.
 /// The last check begins after `is_over` was set.
-fn record_beliefs(elector: &Elector, journal: &Journal, is_over: &AtomicBool) {
+fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, is_over: &AtomicBool, runtime: &Handle) {
     let (mut view, mut current, mut slots) = (None, None, 0);
     let (mut last, mut previous_was_slow) = (now(), false);
     loop {
         let is_last = is_over.load(Ordering::Acquire);
         if view.is_none() {
             view = elector.leadership();
+            if let Some(view) = &view {
+                record_cancellation(view, journal, runtime);
+            }
         }
         let token = view.as_ref().map_or(0, |view| view.fencing_token());
         // A view delays the release, and a term that ends voluntarily stays valid until then. So the view is dropped
@@ -136,6 +141,24 @@ fn record_beliefs(elector: &Elector, journal: &Journal, is_over: &AtomicBool) {
     }
 }
 
+/// Records when the token fires, as seen by a task and by a thread that only waits for it.
+///
+/// The term's work can't start this recording: if the process is frozen right after it was elected, the term expires
+/// and its work never begins.
+fn record_cancellation(view: &LeadershipView, journal: &Arc<Journal>, runtime: &Handle) {
+    let wait_and_record = |by: &'static str| {
+        let (journal, token, cancelled) = (Arc::clone(journal), view.fencing_token(), view.cancelled());
+        async move {
+            cancelled.await;
+            journal.record(&Event::Cancelled { token, at: now(), by: by.to_owned() }.to_string());
+        }
+    };
+
+    runtime.spawn(wait_and_record("task"));
+    let on_thread = wait_and_record("thread");
+    std::thread::spawn(move || futures::executor::block_on(on_thread));
+}
+
 struct Writer {
     client: Client,
     journal: Arc<Journal>,
@@ -147,7 +170,6 @@ impl Writer {
     async fn lead(self: &Arc<Self>, leadership: Leadership) -> WorkResult {
         let token = leadership.fencing_token();
         self.journal.record(&Event::Term { token, at: now() }.to_string());
-        self.record_cancellation(&leadership);
         let cancelled = leadership.cancelled();
         tokio::pin!(cancelled);
         loop {
@@ -162,21 +184,6 @@ impl Writer {
         let reason = leadership.end_reason().map_or("unknown", dynamo_elector::EndReason::as_str).to_owned();
         self.journal.record(&Event::Ended { token, at: now(), reason }.to_string());
         Ok(())
-    }
-
-    /// Records when the token fires, as seen by a task and by a thread that only waits for it.
-    fn record_cancellation(self: &Arc<Self>, leadership: &Leadership) {
-        let wait_and_record = |by: &'static str| {
-            let (journal, token, cancelled) =
-                (Arc::clone(&self.journal), leadership.fencing_token(), leadership.cancelled());
-            async move {
-                cancelled.await;
-                journal.record(&Event::Cancelled { token, at: now(), by: by.to_owned() }.to_string());
-            }
-        };
-        tokio::spawn(wait_and_record("task"));
-        let on_thread = wait_and_record("thread");
-        std::thread::spawn(move || futures::executor::block_on(on_thread));
     }
 
     /// Sends a fenced and an unfenced write, now or late. They may still be in flight when the leadership ends.
