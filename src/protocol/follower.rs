@@ -269,6 +269,10 @@ impl Observation {
             // R6: the next fencing token must be above this one, whichever client wrote it, and even if the version is
             // the same. The maximum is kept, because a third-party client may restore an old fencing token.
             self.highest_fencing_token = self.highest_fencing_token.max(observed.fencing_token.unwrap_or(0));
+
+            // After a stale read, the true version returns. Repeated entries for it would push out the older versions,
+            // which would then look new again.
+            self.older_versions.retain(|older| *older != observed.version);
         }
 
         let previous = self.latest.replace(latest);

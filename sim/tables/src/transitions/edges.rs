@@ -272,6 +272,28 @@ mod follower {
         }
     }
 
+    /// R2: an old version that the follower has never seen looks new, and restarts the wait for the lease. Each of the
+    /// sixteen versions before the latest does so only once, so stale reads can't delay a takeover for ever.
+    #[test]
+    fn each_old_version_misleads_a_follower_only_once() {
+        let old_versions: Vec<String> = (0..16).map(|n| format!("v{n}")).collect();
+        let mut known = observation(&[(100, record("latest"))]);
+        let mut time = 100;
+
+        for old in &old_versions {
+            time += 100;
+            assert_eq!(observe(&mut known, time, record(old), Consistency::Eventual), ObserveOutcome::Changed, "{old}");
+            time += 100;
+            assert_eq!(observe(&mut known, time, record("latest"), Consistency::Strong), ObserveOutcome::Changed);
+        }
+
+        for old in &old_versions {
+            let outcome = observe(&mut known, time + 100, record(old), Consistency::Eventual);
+            assert_eq!(outcome, ObserveOutcome::Stale, "{old}");
+        }
+        assert_eq!(known.held_until(), Some(at(time + L)));
+    }
+
     #[test]
     fn candidate_needing_operator_polls_rarely() {
         let free = observation(&[(100, released("x"))]);
