@@ -240,8 +240,13 @@ impl Observation {
         let floor = self.highest_fencing_token;
         let regressed_to = trusted_fencing_token(&observed).filter(|found| *found < floor);
         let is_from_the_past = regressed_to.is_some() || self.older_versions.contains(&observed.version);
-        if is_from_the_past && !is_authoritative {
-            return self.doubt();
+        if is_from_the_past {
+            if !is_authoritative {
+                return self.doubt();
+            }
+            // The true version returns after each stale read that looked new. Repeated entries for it would push out
+            // the other versions, which would then look new again.
+            self.older_versions.retain(|older| *older != observed.version);
         }
 
         // R2: the wait for a new version begins at the first response that shows it.
@@ -269,10 +274,6 @@ impl Observation {
             // R6: the next fencing token must be above this one, whichever client wrote it, and even if the version is
             // the same. The maximum is kept, because a third-party client may restore an old fencing token.
             self.highest_fencing_token = self.highest_fencing_token.max(observed.fencing_token.unwrap_or(0));
-
-            // After a stale read, the true version returns. Repeated entries for it would push out the older versions,
-            // which would then look new again.
-            self.older_versions.retain(|older| *older != observed.version);
         }
 
         let previous = self.latest.replace(latest);
