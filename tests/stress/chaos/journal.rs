@@ -100,8 +100,8 @@ pub(crate) enum Event {
     Cancelled { token: u64, at: u64, by: String },
     /// The work of a term has ended.
     Ended { token: u64, at: u64, reason: String },
-    /// A call of `is_valid()` after a pause. The token is 0 if there was no leadership, and `last` is the end of the
-    /// previous check.
+    /// A call of `is_valid()` after a pause, or the first one of a term that returned `false`. The token is 0 if there
+    /// was no leadership, and `last` is the end of the previous check.
     Check { token: u64, last: u64, from: u64, until: u64, valid: bool },
     /// A fenced write: when it was sent and answered, and its outcome.
     Effect { token: u64, sent: u64, done: u64, outcome: String },

@@ -120,7 +120,8 @@ fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, is_over: &AtomicBoo
         let until = now();
         let paused = from - last > PAUSE;
         let is_slow = until - from > PAUSE;
-        if paused || is_slow || previous_was_slow {
+        let has_just_ended = view.is_some() && !valid;
+        if paused || is_slow || previous_was_slow || has_just_ended {
             journal.record(&Event::Check { token, last, from, until, valid }.to_string());
         }
         (last, previous_was_slow) = (until, is_slow);

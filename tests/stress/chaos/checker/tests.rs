@@ -129,6 +129,18 @@ fn late_cancellation_is_found_unless_machine_was_starved() {
     assert!(only_failure(&thawed(&format!("{check}cancelled 1 7003000000 thread\n"))).contains("never fired"));
 }
 
+/// The term expires just before the stop: a check sees that, but the token has not fired yet.
+#[test]
+fn term_that_expired_just_before_the_stop_needs_only_its_cancellation() {
+    let check = "check 1 997000000 999000000 999100000 false\n";
+
+    let verdict = judge(&thawed(&format!("{check}{CANCELLED}")));
+    assert!(verdict.failures.is_empty(), "{verdict:?}");
+
+    let failure = only_failure(&thawed(check));
+    assert!(failure.contains("never fired"), "{failure}");
+}
+
 #[test]
 fn fault_without_end_of_term_is_no_failover() {
     let mut evidence = thawed(&format!("check 1 999000000 7001000000 7001100000 false\n{CANCELLED}"));

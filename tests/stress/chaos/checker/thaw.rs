@@ -67,10 +67,16 @@ fn one(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed: u64) -> Re
         _ => None,
     });
     // A check that began before the stop may have been answered before it. If it returned `true`, the next one counts.
-    let first = checks.into_iter().find(|(from, until, valid)| *until >= thawed && (*from >= thawed || !valid));
+    // If it returned `false`, the term expired just before the stop, and its token must still fire.
+    let first = checks.into_iter().find(|(from, _, valid)| *from >= thawed || !valid);
+    let is_checked_after_thaw = first.is_some_and(|(_, until, _)| until >= thawed);
+    let has_fired_before_thaw = cancelled("thread").is_some_and(|at| at < thawed);
+    if has_fired_before_thaw && !is_checked_after_thaw {
+        return Ok(None);
+    }
+
     let Some((_, checked, valid)) = first else {
-        let before = cancelled("thread").is_some_and(|at| at < thawed);
-        return if before { Ok(None) } else { Err(format!("{process} has no check of term {term} after {fault:?}")) };
+        return Err(format!("{process} has no check of term {term} after {fault:?}"));
     };
     if valid {
         return Err(format!("{process} believed in term {term} at its first check after {fault:?}"));
