@@ -64,9 +64,9 @@ pub(crate) fn run() {
         let (elector_of_checks, journal_of_checks) = (elector.clone(), Arc::clone(&journal));
         let is_over = Arc::new(AtomicBool::new(false));
         let is_over_for_checks = Arc::clone(&is_over);
-        let runtime = Handle::current();
+        let handle = Handle::current();
         let checks = std::thread::spawn(move || {
-            record_beliefs(&elector_of_checks, &journal_of_checks, &is_over_for_checks, &runtime);
+            record_beliefs(&elector_of_checks, &journal_of_checks, &is_over_for_checks, &handle);
         });
         let writer = Arc::new(Writer {
             client: plain_client(&endpoint),
