@@ -273,7 +273,7 @@ mod follower {
     }
 
     /// R2: an old version that the follower has never seen looks new, and restarts the wait for the lease. Each of the
-    /// sixteen versions before the latest does so only once, so stale reads can't delay a takeover for ever.
+    /// sixteen versions before the latest does so only once.
     #[test]
     fn each_old_version_misleads_a_follower_only_once() {
         let old_versions: Vec<String> = (0..16).map(|n| format!("v{n}")).collect();
