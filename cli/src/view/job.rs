@@ -92,16 +92,16 @@ impl<'a> JobView<'a> {
         } else if self.has_no_leader {
             // The leader records the end of its drain in advance, and has stopped before that time.
             Some("needs a leader")
-        } else if self.has_started_run_while_due() {
+        } else if self.waits_for_late_run() {
             Some("after the run")
         } else {
             Some("after the drain")
         }
     }
 
-    /// Whether a run in progress began when the job was already due, so that no drain keeps the job from starting runs.
-    fn has_started_run_while_due(self) -> bool {
-        self.runs().any(|run| run.state == RunState::Running && Some(run.status.started) > self.status.next)
+    /// Whether an open run began, or will be retried, after the job became due. The job then waits for that run.
+    fn waits_for_late_run(self) -> bool {
+        self.status.open.iter().any(|run| Some(run.started) > self.status.next)
     }
 
     fn is_due(self) -> bool {

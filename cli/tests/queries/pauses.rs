@@ -68,6 +68,29 @@ fn job_waits_for_no_drain_that_is_over() {
 }
 
 #[test]
+fn job_waits_for_its_repeated_run_after_a_drain() {
+    let table = Place::with_table();
+    let work = "echo attempt-$JOB_ATTEMPT >> began; until [ -e fail ]; do sleep 0.1; done; false";
+    let options = "name=slow delivery=at-least-once overlap=queue retry=3:10m";
+    table.write("crontab", &format!("#: {options}\n@every 1s {work}\n"));
+    let _cron = table.with_timing("aggressive").cron(&["--drain", "4s"]);
+    table.wait_for_line("began", "attempt-1");
+    let list_jobs = || table.run("jobs e list").stdout;
+
+    table.run("pause e -y").ok();
+    table.run("resume e").ok();
+    table.wait_for_line("began", "attempt-2");
+    let while_running = list_jobs();
+
+    table.write("fail", "");
+    wait_until("the run to wait for its retry", || list_jobs().contains("retrying"));
+    let while_retrying = list_jobs();
+
+    assert!(while_running.contains("after the run"), "{while_running}");
+    assert!(while_retrying.contains("after the run"), "{while_retrying}");
+}
+
+#[test]
 fn outcome_of_a_request_is_shown_only_while_it_holds() {
     let table = Place::new();
     let replica = table.serve("web-1", &["--drain", "0s", "--name", "e"]);
