@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
-use super::job_registry::{ALL_JOBS, JobDefinition};
+use super::job_registry::JobDefinition;
 use super::job_telemetry::JobTelemetry;
 use super::plan::{
     Control, EditedGroup, FailureReport, GroupStart, JobIdentity, JobRename, JobState, RenameSource, find_renames,
@@ -18,7 +18,6 @@ use super::plan::{
 use super::term_context::TermContext;
 use crate::error::{Error, ErrorKind};
 use crate::store::Versioned;
-use crate::telemetry::{Event, JobEvent};
 
 /// The records of at most this many added or removed jobs are read or written concurrently.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -84,7 +83,7 @@ pub(super) async fn apply(
     let resets = stream::iter(restored).map(|(name, restored_at)| reset_record(term, name, restored_at));
     resets.buffered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
 
-    warn_of_lacking_jobs(term, removed.keys().filter(|name| !edited.contains(name)));
+    warn_of_lacking_jobs(term, telemetry, removed.keys().filter(|name| !edited.contains(name)));
 
     // Report the unfinished runs of removed jobs. A job that is already in `tracked_jobs` was reported earlier, or has
     // a driver, and is then reported when that driver finishes.
@@ -100,15 +99,11 @@ pub(super) async fn apply(
 }
 
 /// Warns of the removed jobs that this term has never had, because the leader may lack them by mistake.
-fn warn_of_lacking_jobs<'a>(term: &TermContext, removed: impl Iterator<Item = &'a String>) {
+fn warn_of_lacking_jobs<'a>(term: &TermContext, telemetry: &JobTelemetry, removed: impl Iterator<Item = &'a String>) {
     let lacking: Vec<String> = removed.filter(|name| !term.tracked_jobs.lock().contains(*name)).cloned().collect();
-    if lacking.is_empty() {
-        return;
+    if !lacking.is_empty() {
+        telemetry.jobs_lacking(&lacking);
     }
-
-    let what = JobEvent::Lacking { jobs: lacking.join(",") };
-    let event = Event::Job { name: term.elector.name().into(), job: ALL_JOBS.into(), what };
-    term.elector.locks().context().telemetry.send(event);
 }
 
 /// Reads the records of the jobs that `control` lists and that `jobs` lacks.

@@ -112,6 +112,11 @@ impl JobTelemetry {
         self.send(JobEvent::Removed);
     }
 
+    /// Warns that an earlier leader had these `jobs`, and that this one lacks them.
+    pub(super) fn jobs_lacking(&self, jobs: &[String]) {
+        self.send(JobEvent::Lacking { jobs: jobs.join(",") });
+    }
+
     /// Reports that `job` has taken over the record of its `former` name, if that name had a record.
     pub(super) fn record_moved(&self, former: &str, job: &str) {
         self.send_for(job.into(), JobEvent::Replaces { former: former.to_owned() });
