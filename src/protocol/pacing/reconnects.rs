@@ -29,8 +29,10 @@ pub(crate) enum Route {
 /// What a request has shown about its connection. A request that got no connection shows nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionHealth {
-    /// The connection has delivered a result, or an error that another connection would deliver too, such as throttling.
+    /// The connection has delivered a result.
     Works,
+    /// The connection has delivered an error that another connection would deliver too, such as throttling.
+    DeliversRefusal,
     /// The connection has broken, or has delivered a server's error.
     Fails,
 }
@@ -91,7 +93,9 @@ impl Reconnects {
         self.unanswered_since = None;
 
         match health {
-            ConnectionHealth::Works => self.pool_works_until = now.after(self.attempt_timeout),
+            ConnectionHealth::Works | ConnectionHealth::DeliversRefusal => {
+                self.pool_works_until = now.after(self.attempt_timeout);
+            }
             ConnectionHealth::Fails => self.suspect_pool(),
         }
     }
@@ -102,7 +106,10 @@ impl Reconnects {
         if health == ConnectionHealth::Fails {
             return GiveUp::Nothing;
         }
-        if now < self.pool_works_until && now < self.working_pool_stays_until {
+
+        // Throttling makes requests overdue on any connection, so a refused trial is no better than a pool that responds.
+        let may_replace_working_pool = health == ConnectionHealth::Works && now >= self.working_pool_stays_until;
+        if now < self.pool_works_until && !may_replace_working_pool {
             return GiveUp::FailedConnection;
         }
 

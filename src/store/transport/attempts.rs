@@ -180,7 +180,7 @@ impl Attempts {
             if now >= schedule.due() {
                 if let Some(resend) = start_resend() {
                     if schedule.wants_new_connection(now) {
-                        // The resend is polled next, so it becomes the trial.
+                        // The resend is polled next, so it becomes the trial unless it must wait for credentials.
                         self.connections.suspect_pool();
                     }
                     attempts.push(resend);

@@ -106,7 +106,7 @@ impl Connections {
     pub(super) fn on_result(&self, health: ConnectionHealth, operation: &mut ConfigBag) {
         let trial = take_trial(operation);
         let failed_connection = match health {
-            ConnectionHealth::Works => None,
+            ConnectionHealth::Works | ConnectionHealth::DeliversRefusal => None,
             ConnectionHealth::Fails => {
                 // The request may have got no connection. The embedded engine has none, and a user's HTTP client may not
                 // reveal them.

@@ -68,7 +68,7 @@ impl ReportsCapacity {
 ///
 /// A page of DynamoDB has 1 MB of items, and an item has at most 400 KB. In the worst case, a list of booleans, the
 /// JSON is eight times as long as the items. A longer response does not come from DynamoDB.
-pub(super) const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The HTTP statuses that blame the request or the rate of requests, so that another connection would not help.
 const CLIENT_ERRORS: [u16; 3] = [400, 413, 429];
@@ -184,7 +184,13 @@ impl Intercept for ResponseCheck {
         let is_success = matches!(context.output_or_error(), Some(Ok(_)));
         let is_client_error =
             context.response().is_some_and(|response| CLIENT_ERRORS.contains(&response.status().as_u16()));
-        let health = if is_success || is_client_error { ConnectionHealth::Works } else { ConnectionHealth::Fails };
+        let health = if is_success {
+            ConnectionHealth::Works
+        } else if is_client_error {
+            ConnectionHealth::DeliversRefusal
+        } else {
+            ConnectionHealth::Fails
+        };
 
         self.connections.on_result(health, state);
         Ok(())

@@ -3,10 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::ConnectionHealth::{Fails, Works};
+use crate::protocol::ConnectionHealth::{DeliversRefusal, Fails, Works};
 
 /// The attempt timeout.
 const P: u64 = 1_000;
+
+const HEALTHS: [ConnectionHealth; 3] = [Works, DeliversRefusal, Fails];
 
 fn route_of_resend(reconnects: &mut Reconnects, now: u64) -> Route {
     reconnects.suspect_pool();
@@ -41,6 +43,25 @@ fn pool_is_replaced_unless_it_works_and_is_new() {
         reconnects.on_pool_result(Works, at(pool_responded));
 
         assert_eq!(reconnects.on_trial_result(Works, at(trial_passed)), expected, "at {trial_passed}");
+    }
+}
+
+#[test]
+fn throttled_trial_replaces_only_a_pool_that_is_silent_or_fails() {
+    for (pool_health, silence, expected) in [
+        (DeliversRefusal, 0, GiveUp::FailedConnection),
+        (DeliversRefusal, P - 1, GiveUp::FailedConnection),
+        (DeliversRefusal, P, GiveUp::Pool),
+        (Works, P - 1, GiveUp::FailedConnection),
+        (Works, P, GiveUp::Pool),
+        (Fails, 0, GiveUp::Pool),
+    ] {
+        let mut reconnects = Reconnects::new(ms(P));
+        reconnects.on_pool_result(pool_health, at(60_000));
+
+        let give_up = reconnects.on_trial_result(DeliversRefusal, at(60_000 + silence));
+
+        assert_eq!(give_up, expected, "{silence} ms after {pool_health:?}");
     }
 }
 
@@ -92,7 +113,7 @@ proptest! {
     /// Each round is a pause, a burst of resends, and a response on the pool, as on a starved host.
     #[test]
     fn trials_stay_within_the_budget_while_the_pool_responds(
-        rounds in prop::collection::vec((0..3 * P, 0..50_u32, prop::sample::select(vec![Works, Fails])), 1..60),
+        rounds in prop::collection::vec((0..3 * P, 0..50_u32, prop::sample::select(&HEALTHS)), 1..60),
     ) {
         let mut reconnects = Reconnects::new(ms(P));
         let mut now = 0;
