@@ -11,7 +11,7 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Table, TableState, Wrap};
 use tokio::sync::watch;
 
 use super::navigation_keys::row_after_key;
-use crate::output::{ago, escape, format_duration};
+use crate::output::{escape, format_duration};
 use crate::view::job::{JobHealth, JobView, RunView};
 use crate::view::requests::job::JobAction;
 use crate::view::requests::{RequestOutcome, RequestWait};
@@ -187,6 +187,6 @@ fn draw_details(frame: &mut Frame<'_>, job: JobView<'_>, area: Rect) {
 fn run_line(run: RunView<'_>) -> Line<'static> {
     let took = run.took().map(|took| format!(" after {}", format_duration(took))).unwrap_or_default();
     let reason = run.reason.map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
-    let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, ago(run.age())));
+    let line = Line::from(format!(" {} {}{took}, {}{reason}", run.status.run, run.state, run.when()));
     if run.has_failed() { line.red() } else { line.dim() }
 }

@@ -183,7 +183,7 @@ impl<'a> JobView<'a> {
     }
 
     pub(crate) fn last_run(self) -> String {
-        self.runs().next().map_or_else(|| "-".to_owned(), |run| format!("{}, {}", run.state, ago(run.age())))
+        self.runs().next().map_or_else(|| "-".to_owned(), |run| format!("{}, {}", run.state, run.when()))
     }
 
     pub(crate) fn last_success(self) -> String {
@@ -303,6 +303,15 @@ impl RunView<'_> {
     /// The time since the run ended. For a run in progress, the time since it started.
     pub(crate) fn age(self) -> Duration {
         since(self.status.ended.unwrap_or(self.status.started))
+    }
+
+    /// The run's [age](Self::age), such as `3 s ago`, or the time until its retry, such as `in 9 s`.
+    pub(crate) fn when(self) -> String {
+        let wait = until(self.status.started);
+        if self.state == RunState::Retrying && !wait.is_zero() {
+            return format!("in {}", format_duration(wait));
+        }
+        ago(self.age())
     }
 
     /// The duration of the run's last attempt. `None` for an interrupted run, whose real end time is unknown.

@@ -88,6 +88,7 @@ fn job_waits_for_its_repeated_run_after_a_drain() {
 
     assert!(while_running.contains("after the run"), "{while_running}");
     assert!(while_retrying.contains("after the run"), "{while_retrying}");
+    assert!(while_retrying.contains("retrying, in "), "{while_retrying}");
 }
 
 #[test]
