@@ -27,6 +27,7 @@ mod transport {
     pub(super) mod operation;
     pub(super) mod permits;
     pub(super) mod pool;
+    pub(super) mod refused_writes;
     pub(super) mod response_check;
     pub(super) mod sdk_config;
     pub(super) mod sdk_errors;

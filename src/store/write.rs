@@ -15,8 +15,9 @@ use super::format::fields::{RecordFields, Written};
 use super::format::key::Key;
 use super::transport::operation::{Op, op_of};
 use super::transport::permits::Permit;
+use super::transport::refused_writes::{no_retry_after_refusal, was_never_applied};
 use super::transport::response_check::{invalid_response, shows_write};
-use super::transport::sdk_errors::{CatchPanic, no_retry_after_refusal, was_never_applied};
+use super::transport::sdk_errors::CatchPanic;
 use crate::error::Error;
 use crate::protocol::{Urgency, Write, WriteKind};
 

@@ -11,8 +11,8 @@ use aws_sdk_dynamodb::config::{SharedInterceptor, StalledStreamProtectionConfig}
 use super::connections::Connections;
 use super::credentials::CredentialsCache;
 use super::host::Host;
+use super::refused_writes::NotAppliedCheck;
 use super::response_check::ResponseCheck;
-use super::sdk_errors::NotAppliedCheck;
 
 /// How many times the SDK tries a request that keeps failing with a transient error, such as throttling. All these
 /// tries belong to one attempt of `attempts.rs`, which also limits their total time.

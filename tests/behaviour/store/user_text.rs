@@ -92,7 +92,7 @@ fn word_classes() -> [Vec<String>; 3] {
     let words_of = |paths: &[&str]| paths.iter().flat_map(|path| literals_in(&source.join(path))).collect::<Vec<_>>();
 
     let in_responses = words_of(&["store/transport/response_check.rs"]);
-    let error_codes = words_of(&["store/transport/sdk_errors.rs"]);
+    let error_codes = words_of(&["store/transport/sdk_errors.rs", "store/transport/refused_writes.rs"]);
     let names_and_markers = words_of(&[
         "store/format",
         "store/side_records",
