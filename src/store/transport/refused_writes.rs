@@ -1,17 +1,17 @@
-//! Handles writes that DynamoDB has refused: tells whether they were certainly not applied, and keeps the SDK from
-//! retrying them.
+//! Detects failed writes that were certainly not applied (R7: a claim is taken back only if it may have been applied),
+//! and keeps the SDK from retrying a refused claim.
+//!
+//! DynamoDB throttles and denies a request before it applies anything. But the SDK makes up to four attempts, and
+//! returns only the last error. An earlier attempt without a response, or with a server error, may have been applied.
+//! So this module watches all attempts of an operation.
 
 use aws_sdk_dynamodb::config::http::HttpResponse;
-use aws_sdk_dynamodb::config::interceptors::{
-    BeforeDeserializationInterceptorContextMut, FinalizerInterceptorContextRef, InterceptorContext,
-};
+use aws_sdk_dynamodb::config::interceptors::{FinalizerInterceptorContextRef, InterceptorContext};
 use aws_sdk_dynamodb::config::retry::{ClassifyRetry, RetryAction};
-use aws_sdk_dynamodb::config::{Builder, ConfigBag, Intercept, RuntimeComponents};
+use aws_sdk_dynamodb::config::{Builder, ConfigBag};
 use aws_sdk_dynamodb::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
 use aws_smithy_types::config_bag::{Storable, StoreReplace};
-
-use crate::error::BoxError;
 
 /// Stored in an operation's configuration once one of its attempts may have been applied.
 #[derive(Debug)]
@@ -21,61 +21,36 @@ impl Storable for MayBeApplied {
     type Storer = StoreReplace<Self>;
 }
 
-/// The header by which [`NotAppliedCheck`] tells [`was_never_applied`] that no earlier attempt may have been applied.
+/// The header by which [`mark_refusal`] tells [`was_never_applied`] that no earlier attempt may have been applied.
 /// If the server sends a header of this name, it is removed.
 const NOT_APPLIED_HEADER: &str = "dynamo-elector-not-applied";
 
 /// The HTTP status of every request that DynamoDB refuses because of the client.
 const BAD_REQUEST: u16 = 400;
 
-/// Detects failed writes that were certainly not applied (R7: a claim is taken back only if it may have been applied).
-///
-/// DynamoDB throttles and denies a request before it applies anything. But the SDK makes up to four attempts, and
-/// returns only the last error. An earlier attempt without a response, or with a server error, may have been applied.
-///
-/// So this interceptor watches all attempts of an operation. For a successful attempt it does no work and allocates
-/// nothing.
-#[derive(Debug)]
-pub(super) struct NotAppliedCheck;
-
-impl Intercept for NotAppliedCheck {
-    fn name(&self) -> &'static str {
-        "dynamo-elector write check"
+/// Marks the response of a refused attempt, unless an earlier attempt of `operation` may have been applied.
+pub(super) fn mark_refusal(response: &mut HttpResponse, operation: &ConfigBag) {
+    if response.status().as_u16() != BAD_REQUEST {
+        return;
     }
 
-    fn modify_before_deserialization(
-        &self,
-        context: &mut BeforeDeserializationInterceptorContextMut<'_>,
-        _: &RuntimeComponents,
-        cfg: &mut ConfigBag,
-    ) -> Result<(), BoxError> {
-        let response = context.response_mut();
-        if response.status().as_u16() == BAD_REQUEST {
-            response.headers_mut().remove(NOT_APPLIED_HEADER);
-            if cfg.load::<MayBeApplied>().is_none() {
-                response.headers_mut().insert(NOT_APPLIED_HEADER, "1");
-            }
-        }
-        Ok(())
+    response.headers_mut().remove(NOT_APPLIED_HEADER);
+    if operation.load::<MayBeApplied>().is_none() {
+        response.headers_mut().insert(NOT_APPLIED_HEADER, "1");
     }
+}
 
-    fn read_after_attempt(
-        &self,
-        context: &FinalizerInterceptorContextRef<'_>,
-        _: &RuntimeComponents,
-        cfg: &mut ConfigBag,
-    ) -> Result<(), BoxError> {
-        let Some(Err(error)) = context.output_or_error() else { return Ok(()) };
+/// Notes in `operation` if the attempt that has just ended has failed, and may still have been applied.
+pub(super) fn note_attempt(context: &FinalizerInterceptorContextRef<'_>, operation: &mut ConfigBag) {
+    let Some(Err(error)) = context.output_or_error() else { return };
 
-        let is_bad_request = context.response().is_some_and(|response| response.status().as_u16() == BAD_REQUEST);
-        let update_error = error.as_operation_error().and_then(|error| error.downcast_ref::<UpdateItemError>());
-        // A response without an error code does not come from DynamoDB.
-        let was_refused = is_bad_request && update_error.is_some_and(|error| error.code().is_some());
+    let is_bad_request = context.response().is_some_and(|response| response.status().as_u16() == BAD_REQUEST);
+    let update_error = error.as_operation_error().and_then(|error| error.downcast_ref::<UpdateItemError>());
+    // A response without an error code does not come from DynamoDB.
+    let was_refused = is_bad_request && update_error.is_some_and(|error| error.code().is_some());
 
-        if !was_refused {
-            cfg.interceptor_state().store_put(MayBeApplied);
-        }
-        Ok(())
+    if !was_refused {
+        operation.interceptor_state().store_put(MayBeApplied);
     }
 }
 

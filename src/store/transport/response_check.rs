@@ -23,6 +23,7 @@ use super::connections::Connections;
 use super::credentials::CredentialsCache;
 use super::host::Host;
 use super::operation::Op;
+use super::refused_writes;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::protocol::ConnectionHealth;
 use crate::store::format::attribute::{self, Item};
@@ -74,8 +75,8 @@ const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 const CLIENT_ERRORS: [u16; 3] = [400, 413, 429];
 
 /// An SDK interceptor that limits the size of responses, and rejects successful responses that are not from DynamoDB.
-/// It also reports refused credentials to their cache, each request and its result to [`Connections`], and the
-/// server's name and time to [`Host`].
+/// It also reports refused credentials to their cache, each request and its result to [`Connections`], failed
+/// attempts to [`refused_writes`], and the server's name and time to [`Host`].
 #[derive(Debug)]
 pub(super) struct ResponseCheck {
     pub(super) credentials: Option<CredentialsCache>,
@@ -126,6 +127,7 @@ impl Intercept for ResponseCheck {
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         let response = context.response_mut();
+        refused_writes::mark_refusal(response, state);
 
         if let Some(date) = response.headers().get("date") {
             self.host.set_reports_time(true);
@@ -181,6 +183,8 @@ impl Intercept for ResponseCheck {
         _: &RuntimeComponents,
         state: &mut ConfigBag,
     ) -> Result<(), BoxError> {
+        refused_writes::note_attempt(context, state);
+
         let is_success = matches!(context.output_or_error(), Some(Ok(_)));
         let is_client_error =
             context.response().is_some_and(|response| CLIENT_ERRORS.contains(&response.status().as_u16()));

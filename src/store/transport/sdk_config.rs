@@ -11,14 +11,13 @@ use aws_sdk_dynamodb::config::{SharedInterceptor, StalledStreamProtectionConfig}
 use super::connections::Connections;
 use super::credentials::CredentialsCache;
 use super::host::Host;
-use super::refused_writes::NotAppliedCheck;
 use super::response_check::ResponseCheck;
 
 /// How many times the SDK tries a request that keeps failing with a transient error, such as throttling. All these
 /// tries belong to one attempt of `attempts.rs`, which also limits their total time.
 const MAX_ATTEMPTS: u32 = 4;
 
-/// Adds our timeouts, retries and interceptors to the user's configuration.
+/// Adds our timeouts, retries and interceptor to the user's configuration.
 ///
 /// `attempts.rs` limits every operation to `response_timeout`. So the SDK needs no timeouts of its own, and must not
 /// give up earlier on a slow response or a new connection.
@@ -65,8 +64,8 @@ pub(crate) fn sdk_config(
         config.set_http_client(Some(http_client));
     }
 
-    // The interceptors are permanent, which saves the SDK from checking at each step whether they are disabled.
+    // The SDK calls each interceptor at every step of a request, so all checks share one. It is permanent, which saves
+    // the SDK from checking each time whether it is disabled.
     config.push_interceptor(SharedInterceptor::permanent(ResponseCheck { credentials, connections, host }));
-    config.push_interceptor(SharedInterceptor::permanent(NotAppliedCheck));
     config.build()
 }
