@@ -112,13 +112,15 @@ fn log_of_a_loss_has_its_cause_and_the_end_of_the_command() {
 fn follower_logs_a_release_by_force_and_no_other() {
     for is_forced in [true, false] {
         let place = Place::new();
-        // With this lease, the leader does not notice the release before the follower does.
+        // This lease outlasts the test, so only a release lets the follower lead.
         let leader = place.logged(place.command("--lease 2m run e --owner web-1 -- sleep 600"));
         place.wait_for_line("output", "leading, token 1");
         let _follower = place.logged(place.command("run e --owner web-2 -- sleep 600"));
         place.wait_for_line("output", "waiting: web-1");
 
         if is_forced {
+            // A running leader would notice the release, and might win the next term itself.
+            place.suspend(&leader);
             place.run("unlock e --yes").ok();
         } else {
             leader.signal(Signal::TERM);
