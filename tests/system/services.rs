@@ -278,14 +278,14 @@ async fn works_under_guards() {
 async fn spawns_a_task(endpoint: &str) {
     let locks = LockClient::builder(&renewing_client(endpoint, &ShortLived::default()), "locks").create_table();
     let locks = locks.timing(Timing::aggressive()).build().await.unwrap();
-    let (alive, mut task_ended) = tokio::sync::mpsc::channel::<()>(1);
+    let (alive, mut task_signs) = tokio::sync::mpsc::channel::<()>(1);
     let mut alive = Some(alive);
     let work = move |leadership: Leadership| {
         let alive = alive.take();
         async move {
             let task = tokio::spawn(async move {
-                let _alive = alive;
-                println!("the task works");
+                let alive = alive.unwrap();
+                alive.send(()).await.unwrap();
                 std::future::pending::<()>().await;
             });
             leadership.cancelled().await;
@@ -295,8 +295,15 @@ async fn spawns_a_task(endpoint: &str) {
     };
     let elector = Elector::builder(&locks, "e").on_elected(work).start().unwrap().into_elector();
     elector.wait_for_leadership().await.unwrap();
-    elector.leadership().unwrap().cancelled().await;
-    let has_stopped = tokio::time::timeout(Duration::from_secs(20), task_ended.recv()).await.is_ok();
+    let leadership = elector.leadership().unwrap();
+    task_signs.recv().await.unwrap();
+
+    // The test stops this process at this line. A wait for leadership that began later would miss the only term.
+    println!("the task works");
+    leadership.cancelled().await;
+    drop(leadership);
+
+    let has_stopped = tokio::time::timeout(Duration::from_secs(20), task_signs.recv()).await.is_ok();
     println!("the task has {}", if has_stopped { "stopped" } else { "worked on" });
 }
 
