@@ -19,6 +19,7 @@ pub(crate) const OWNED: &str = "leader_election_shards_owned";
 const IMBALANCE: &str = "leader_election_shards_imbalance";
 const MEMBERS: &str = "leader_election_shard_members";
 const FAILED_TERMS: &str = "leader_election_terms_ended_total work_failed";
+const PAUSED: &str = "leader_election_paused";
 pub(crate) const OPERATOR_PAUSED: &str = "leader_election_operator_paused_ratio";
 
 /// It fails as long as the file `broken` exists, and once for the file `fail`. The file `finish` lets it succeed once.
@@ -65,7 +66,7 @@ impl Service {
         Self { kind, recording }
     }
 
-    /// Starts or replaces a replica, and waits until it has read the table.
+    /// Starts or replaces a replica, and waits until it has read the table and could work.
     pub(crate) fn start(&mut self, owner: &'static str, options: &str) {
         let arguments = match self.kind {
             Kind::Election => format!("run billing {options} -- sh work"),
@@ -77,6 +78,11 @@ impl Service {
 
         let sign_of_life = if self.kind == Kind::Shards { MEMBERS } else { "leader_election_requests_total" };
         self.wait_until("a start", |it| it.value(owner, sign_of_life) > 0.0 || !it.is_running(owner));
+
+        // A sidecar is paused until its first check has passed. A recording would stretch that moment over minutes.
+        if self.kind == Kind::Sidecar {
+            self.wait_until("the first check", |it| it.value(owner, PAUSED) < 1.0);
+        }
     }
 
     /// Replaces the processes of both replicas at once.
@@ -282,7 +288,7 @@ pub(crate) fn check_of_run_fails(service: &mut Service) {
 
 pub(crate) fn check_of_serve_fails(service: &mut Service) {
     service.site.aws.write("broken", "");
-    service.wait_until("both checks", |it| it.total("leader_election_paused") >= 2.0);
+    service.wait_until("both checks", |it| it.total(PAUSED) >= 2.0);
     service.wait_for_standstill();
     service.hold(INCIDENT);
 }
