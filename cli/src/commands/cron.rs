@@ -58,7 +58,7 @@ pub(crate) struct CronOptions {
     /// A shell command to run when a run has failed its last attempt, has timed out, or was interrupted or missed. It
     /// gets JOB_ variables, which you should quote, and the last 20 lines of output, up to 4 KiB, on stdin. It is
     /// killed after --hook-timeout, and never retried. Cancelled runs, pauses, and occurrences that an edit drops do
-    /// not call it.
+    /// not call it. An occurrence that is reported as missed during an outage of DynamoDB may still run afterwards.
     #[arg(long, value_name = "COMMAND")]
     on_failure: Option<String>,
     /// Prints the output of commands without the job's name as a prefix.

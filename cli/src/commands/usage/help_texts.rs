@@ -81,7 +81,9 @@ pub(crate) type HelpEntry = (&'static str, &'static str);
 const VARIABLES: &[(&[&str], HelpEntry)] = &[
     (&["run", "lock", "cron", "serve"], ("ELECTION_NAME", "The name of the election, lock or group")),
     (&["run", "lock", "cron", "serve"], ("ELECTION_OWNER", "The name of this process in the table")),
-    (&["run", "lock", "cron", "serve"], ("ELECTION_FENCING_TOKEN", "The fencing token, which rises with each term")),
+    (&["run", "lock"], ("ELECTION_FENCING_TOKEN", "The fencing token, which rises with each term")),
+    (&["cron"], ("ELECTION_FENCING_TOKEN", "The fencing token, which rises with each term; not for --on-failure")),
+    (&["serve"], ("ELECTION_FENCING_TOKEN", "The fencing token, which rises with each term; not for --check")),
     (&["run", "cron", "serve"], ("ELECTION_TOKEN_FILE", "With --token-file: its path")),
     (&["lock"], ("ELECTION_SLOT", "With --slots: the number of the slot")),
     (&["run"], ("ELECTION_SHARD", "With shards: the number or name of the shard")),
