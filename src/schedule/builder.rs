@@ -134,8 +134,12 @@ impl Schedule {
     /// Runs the jobs concurrently with your other work, under a leadership of this schedule's elector. Returns when the
     /// leadership and all runs have ended. Call it once per term: a second call runs nothing.
     ///
-    /// Use it in a [`Service`](crate::Service). With `join!` instead, the process would keep leading after its other work
-    /// has failed, and `try_join!` or `select!` would drop the runs in progress at a deploy.
+    /// Spawn it from a [`Service`](crate::Service), as the example does. An error of your other work then ends the
+    /// term, and the runs in progress still get the drain to finish.
+    ///
+    /// Don't await this method and your other work together. `join!` waits for both, so an error of the other work
+    /// would not end the term. `try_join!` and `select!` return as soon as a deploy stops the other work, which would
+    /// drop the runs.
     ///
     /// ```
     /// # use dynamo_elector::{Demoted, Elector, Leadership, LeadershipView, Service, WorkResult, schedule::Schedule};
@@ -277,7 +281,7 @@ impl ScheduleBuilder {
     /// The leader that records a failure calls the callback once. If that leader crashes at that moment, the
     /// notification is lost, and the failure shows only in [`JobStatus`](super::JobStatus). If the term ends before
     /// DynamoDB has confirmed the write of the failure, the leader still calls the callback, so the next leader may
-    /// report the same run again.
+    /// report the same run again, or run an occurrence that was reported as missed.
     ///
     /// The callback runs in the task that drives all jobs, so it must not block: send to a channel, or spawn a task.
     /// Its panics are caught.

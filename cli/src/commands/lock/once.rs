@@ -139,7 +139,8 @@ pub(super) async fn store_key_and_release(store: &StoreOptions, lock: Lock, key:
         if is_stored_in_data {
             let why = format!("{error:#}");
             tracing::warn!(
-                "the key {key} is stored, but not its copy, so another use of this name may erase it: {}",
+                "{key} is recorded as done, but writing the backup of that record has failed. The command runs again \
+                 for {key} only if an election or another program overwrites the data of this lock. The error: {}",
                 escape(&why)
             );
         } else {
