@@ -16,7 +16,7 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
 
-use super::verbs::{Verbs, attributes, serve};
+use super::commands::{Verbs, attributes, serve};
 
 /// Line numbers of the capture, from 0. The capture also says what the program was doing at each request.
 mod captured {

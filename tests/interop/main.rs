@@ -5,13 +5,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+mod commands;
 mod contest;
 mod go;
 mod journal;
 mod ours;
 mod peer;
 mod scenarios;
-mod verbs;
 
 use std::time::Duration;
 

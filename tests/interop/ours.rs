@@ -10,7 +10,7 @@ use dynamo_elector_rig::peer::Settings;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use tokio::runtime::Runtime;
 
-use super::verbs::{Verbs, attributes, base64, data, serve};
+use super::commands::{Verbs, attributes, base64, data, serve};
 
 /// A client of this crate with the settings of a peer, for a process or for the test itself.
 pub(crate) async fn client(settings: &Settings, text: LeaseFormat, fencing: FencingTokens) -> LockClient {
