@@ -1,7 +1,7 @@
-//! The command line as real processes on a file of the embedded engine.
+//! Helpers that run the command line as real processes, with a table in a file of the embedded engine.
 //!
-//! A test begins with a [`Place`]: a folder for the table, in which it runs commands to their end ([`Done`]) or starts
-//! them ([`Running`], [`Serving`]).
+//! A test begins with a [`Place`], which is a folder for the table. In that folder the test runs commands until they
+//! exit ([`Done`]), or starts them in the background ([`Running`], [`Serving`]).
 
 #![allow(clippy::disallowed_methods, reason = "real processes run in real time")]
 

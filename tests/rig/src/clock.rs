@@ -8,7 +8,9 @@ use rustix::time::{ClockId, clock_gettime};
 /// continues while a process is stopped.
 pub fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
-    u64::try_from(time.tv_sec).unwrap() * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap()
+    let seconds = u64::try_from(time.tv_sec).unwrap();
+    let nanoseconds = u64::try_from(time.tv_nsec).unwrap();
+    seconds * 1_000_000_000 + nanoseconds
 }
 
 #[allow(clippy::disallowed_methods, reason = "the caller measures real time")]

@@ -18,12 +18,12 @@ pub struct Hold<H> {
     pub token: Option<u64>,
     /// The holder had begun by this time.
     pub from: u64,
-    /// The holder had not ended before this time. The next holder may begin at it.
+    /// The holder had not ended before this time. The next holder may begin exactly at this time.
     pub until: u64,
 }
 
 impl<H> Hold<H> {
-    /// The holder was active at this moment.
+    /// A single sighting of a holder that was active at the time `at`.
     pub fn at(holder: H, token: u64, at: u64) -> Self {
         Self { holder, token: Some(token), from: at, until: at + 1 }
     }
@@ -41,7 +41,7 @@ pub struct Overlap<H> {
 }
 
 impl<H> Overlap<H> {
-    /// For how long both were certainly holders.
+    /// The length of the time in which both holders were certainly active.
     pub fn length(&self) -> u64 {
         self.first.until.min(self.second.until).saturating_sub(self.second.from)
     }
@@ -50,7 +50,7 @@ impl<H> Overlap<H> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Violation<H> {
     Overlap(Overlap<H>),
-    /// The later hold has the same fencing token as the earlier one, or a smaller one.
+    /// The later hold has the same fencing token as the earlier hold, or a smaller token.
     Token {
         earlier: Hold<H>,
         later: Hold<H>,
@@ -72,7 +72,8 @@ pub fn terms<H: Ord + Clone>(sightings: impl IntoIterator<Item = Hold<H>>) -> Ve
     for seen in sightings {
         let token = seen.token.expect("only a fencing token tells the terms of a holder apart");
         let term = terms.entry((token, seen.holder.clone())).or_insert_with(|| seen.clone());
-        (term.from, term.until) = (term.from.min(seen.from), term.until.max(seen.until));
+        term.from = term.from.min(seen.from);
+        term.until = term.until.max(seen.until);
     }
     terms.into_values().collect()
 }
@@ -81,28 +82,42 @@ pub fn terms<H: Ord + Clone>(sightings: impl IntoIterator<Item = Hold<H>>) -> Ve
 pub fn overlaps<H: Clone>(holds: &[Hold<H>]) -> Vec<Overlap<H>> {
     let mut sorted: Vec<&Hold<H>> = holds.iter().collect();
     sorted.sort_by_key(|hold| hold.from);
+
     let mut found = Vec::new();
     for (index, &first) in sorted.iter().enumerate() {
-        let begun = sorted[index + 1..].iter().take_while(|second| !first.can_precede(second));
-        let overlapping = begun.filter(|second| !second.can_precede(first));
-        found.extend(overlapping.map(|&second| Overlap { first: first.clone(), second: second.clone() }));
+        for &second in &sorted[index + 1..] {
+            if first.can_precede(second) {
+                // The remaining holds begin even later.
+                break;
+            }
+            if !second.can_precede(first) {
+                found.push(Overlap { first: first.clone(), second: second.clone() });
+            }
+        }
     }
     found
 }
 
-/// I1, I2: all overlaps, and the fencing tokens that did not rise.
+/// All overlaps, and all fencing tokens that did not rise (I1, I2).
 pub fn violations<H: Clone>(holds: &[Hold<H>]) -> Vec<Violation<H>> {
     let mut found: Vec<_> = overlaps(holds).into_iter().map(Violation::Overlap).collect();
-    let mut fenced: Vec<&Hold<H>> = holds.iter().filter(|hold| hold.token.is_some()).collect();
-    fenced.sort_by_key(|hold| (hold.token, hold.from));
-    let Some(&(mut last_to_end)) = fenced.first() else { return found };
-    for pair in fenced.windows(2) {
-        let (previous, hold) = (pair[0], pair[1]);
+
+    let mut by_token: Vec<&Hold<H>> = holds.iter().filter(|hold| hold.token.is_some()).collect();
+    by_token.sort_by_key(|hold| (hold.token, hold.from));
+
+    // Of the holds that the loop has passed, `last_to_end` ends last.
+    let Some(&(mut last_to_end)) = by_token.first() else { return found };
+    for pair in by_token.windows(2) {
+        let previous = pair[0];
+        let hold = pair[1];
+
+        let certainly_came_first = hold.can_precede(last_to_end) && !last_to_end.can_precede(hold);
         if previous.token == hold.token {
             found.push(Violation::Token { earlier: previous.clone(), later: hold.clone() });
-        } else if !last_to_end.can_precede(hold) && hold.can_precede(last_to_end) {
+        } else if certainly_came_first {
             found.push(Violation::Token { earlier: hold.clone(), later: last_to_end.clone() });
         }
+
         if hold.until > last_to_end.until {
             last_to_end = hold;
         }
@@ -110,7 +125,7 @@ pub fn violations<H: Clone>(holds: &[Hold<H>]) -> Vec<Violation<H>> {
     found
 }
 
-/// Fails at any violation. It also fails without holds, because then nothing was checked.
+/// Fails the test at any violation. An empty list fails the test too, because then nothing was checked.
 #[track_caller]
 pub fn assert_exclusive<H: Clone + Debug>(holds: &[Hold<H>]) {
     assert!(!holds.is_empty(), "there was no holder, so nothing was checked");
@@ -122,83 +137,105 @@ pub fn assert_exclusive<H: Clone + Debug>(holds: &[Hold<H>]) {
 mod tests {
     use super::*;
 
-    /// Holds from their token, `from` and `until`. Each has another holder, and token 0 stands for none.
-    fn holds(list: &[(u64, u64, u64)]) -> Vec<Hold<usize>> {
-        let hold = |(holder, &(token, from, until))| Hold { holder, token: (token > 0).then_some(token), from, until };
-        list.iter().enumerate().map(hold).collect()
+    fn fenced(token: u64, from: u64, until: u64) -> Hold<&'static str> {
+        Hold { holder: "fenced", token: Some(token), from, until }
     }
 
-    /// Each violation, with its holders.
-    fn found(list: &[(u64, u64, u64)]) -> Vec<(&'static str, usize, usize)> {
-        let name = |violation| match violation {
-            Violation::Overlap(Overlap { first, second }) => ("overlap", first.holder, second.holder),
-            Violation::Token { earlier, later } => ("token", earlier.holder, later.holder),
-        };
-        violations(&holds(list)).into_iter().map(name).collect()
+    fn unfenced(from: u64, until: u64) -> Hold<&'static str> {
+        Hold { holder: "unfenced", token: None, from, until }
+    }
+
+    fn overlap<H>(first: Hold<H>, second: Hold<H>) -> Violation<H> {
+        Violation::Overlap(Overlap { first, second })
     }
 
     #[test]
     fn consecutive_holders_pass_in_any_order_of_the_list() {
-        assert_eq!(found(&[(7, 40, 50), (1, 10, 20), (0, 20, 40)]), []);
+        assert_eq!(violations(&[fenced(7, 40, 50), fenced(1, 10, 20), unfenced(20, 40)]), []);
     }
 
     #[test]
     fn overlap_is_found_and_measured() {
-        assert_eq!(found(&[(1, 10, 21), (2, 20, 30)]), [("overlap", 0, 1)]);
-        assert_eq!(found(&[(0, 15, 40), (0, 10, 21)]), [("overlap", 1, 0)]);
-        assert_eq!(overlaps(&holds(&[(0, 15, 40), (1, 10, 21)]))[0].length(), 6);
+        let first = fenced(1, 10, 21);
+        let second = fenced(2, 20, 30);
+        assert_eq!(violations(&[first, second]), [overlap(first, second)]);
+
+        let early = unfenced(10, 21);
+        let late = unfenced(15, 40);
+        assert_eq!(violations(&[late, early]), [overlap(early, late)]);
+
+        assert_eq!(overlaps(&[late, first])[0].length(), 6);
     }
 
     #[test]
     fn long_hold_overlaps_with_each_later_one() {
-        assert_eq!(
-            found(&[(1, 10, 90), (2, 30, 40), (3, 50, 60), (4, 90, 95)]),
-            [("overlap", 0, 1), ("overlap", 0, 2)]
-        );
+        let long = fenced(1, 10, 90);
+        let second = fenced(2, 30, 40);
+        let third = fenced(3, 50, 60);
+        let successor = fenced(4, 90, 95);
+
+        assert_eq!(violations(&[long, second, third, successor]), [overlap(long, second), overlap(long, third)]);
     }
 
     #[test]
     fn repeated_or_smaller_token_is_found() {
-        assert_eq!(found(&[(2, 10, 20), (2, 30, 40)]), [("token", 0, 1)]);
-        assert_eq!(found(&[(2, 10, 20), (0, 20, 30), (1, 30, 40)]), [("token", 0, 2)]);
-        assert_eq!(found(&[(2, 10, 20), (3, 20, 30), (1, 30, 40)]), [("token", 0, 2), ("token", 1, 2)]);
+        let first = fenced(2, 10, 20);
+
+        let repeated = fenced(2, 30, 40);
+        assert_eq!(violations(&[first, repeated]), [Violation::Token { earlier: first, later: repeated }]);
+
+        let smaller = fenced(1, 30, 40);
+        let after_first = Violation::Token { earlier: first, later: smaller };
+        assert_eq!(violations(&[first, unfenced(20, 30), smaller]), [after_first]);
+
+        let second = fenced(3, 20, 30);
+        let after_second = Violation::Token { earlier: second, later: smaller };
+        assert_eq!(violations(&[first, second, smaller]), [after_first, after_second]);
     }
 
-    /// The holder was seen at some moment between `until` and `from`.
+    /// A slow request saw the holder at some moment between `until` and `from`.
     #[test]
     fn single_slow_sighting_counts_only_if_it_is_certain() {
-        assert_eq!(found(&[(1, 10, 20), (2, 25, 15)]), []);
-        assert_eq!(found(&[(1, 70, 60), (2, 62, 110)]), []);
-        assert_eq!(found(&[(1, 10, 20), (2, 15, 14)]), [("overlap", 0, 1)]);
-        assert_eq!(found(&[(2, 10, 20), (1, 25, 24)]), [("token", 0, 1)]);
+        assert_eq!(violations(&[fenced(1, 10, 20), fenced(2, 25, 15)]), []);
+        assert_eq!(violations(&[fenced(1, 70, 60), fenced(2, 62, 110)]), []);
+
+        let hold = fenced(1, 10, 20);
+        let seen_during = fenced(2, 15, 14);
+        assert_eq!(violations(&[hold, seen_during]), [overlap(hold, seen_during)]);
+
+        let hold = fenced(2, 10, 20);
+        let seen_after = fenced(1, 25, 24);
+        assert_eq!(violations(&[hold, seen_after]), [Violation::Token { earlier: hold, later: seen_after }]);
     }
 
     #[test]
     fn sightings_of_a_term_are_joined() {
-        let seen =
-            |list: &[(&'static str, u64, u64)]| terms(list.iter().map(|&(who, token, at)| Hold::at(who, token, at)));
-        let consecutive = seen(&[("a", 1, 12), ("a", 1, 10), ("b", 2, 13)]);
+        let consecutive = terms([Hold::at("a", 1, 12), Hold::at("a", 1, 10), Hold::at("b", 2, 13)]);
         assert_eq!(consecutive, [Hold { holder: "a", token: Some(1), from: 10, until: 13 }, Hold::at("b", 2, 13)]);
         assert_exclusive(&consecutive);
-        assert_eq!(overlaps(&seen(&[("a", 1, 10), ("b", 2, 11), ("a", 1, 12)])).len(), 1);
-        assert_eq!(violations(&seen(&[("a", 1, 10), ("b", 1, 11)])).len(), 1, "two holders with one token");
+
+        let interleaved = terms([Hold::at("a", 1, 10), Hold::at("b", 2, 11), Hold::at("a", 1, 12)]);
+        assert_eq!(overlaps(&interleaved).len(), 1, "{interleaved:?}");
+
+        let with_same_token = terms([Hold::at("a", 1, 10), Hold::at("b", 1, 11)]);
+        assert_eq!(violations(&with_same_token).len(), 1, "{with_same_token:?}");
     }
 
     #[test]
     #[should_panic(expected = "two holders at once")]
     fn assertion_fails_at_an_overlap() {
-        assert_exclusive(&holds(&[(1, 10, 30), (2, 20, 40)]));
+        assert_exclusive(&[fenced(1, 10, 30), fenced(2, 20, 40)]);
     }
 
     #[test]
     #[should_panic(expected = "the token did not increase")]
     fn assertion_fails_at_a_smaller_token() {
-        assert_exclusive(&holds(&[(2, 10, 20), (1, 30, 40)]));
+        assert_exclusive(&[fenced(2, 10, 20), fenced(1, 30, 40)]);
     }
 
     #[test]
     #[should_panic(expected = "nothing was checked")]
     fn assertion_fails_without_holders() {
-        assert_exclusive(&holds(&[]));
+        assert_exclusive::<&str>(&[]);
     }
 }

@@ -14,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub use settings::Settings;
 
-/// How to build [`java_jar`].
+/// The command that builds [`java_jar`].
 pub const JAVA_BUILD: &str = "mvn -q -B -f tests/rig/java package";
 
-/// The Java peer. Its one argument chooses the commands: `interop` or `comparison`.
+/// The path of the Java peer. The peer's only argument chooses the commands: `interop` or `comparison`.
 pub fn java_jar() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("java/target/peer.jar")
 }
@@ -26,8 +26,8 @@ pub fn java_jar() -> PathBuf {
 pub struct Process(Child);
 
 impl Process {
-    /// `on_line` gets each line of the output on another thread, and is dropped at its end. An incomplete last line, as
-    /// a killed process may leave it, is left out.
+    /// Starts a peer. Another thread calls `on_line` with each line of the peer's output, and drops `on_line` when the
+    /// output ends. That thread skips an incomplete last line, which a killed process may leave.
     pub fn start(
         mut command: Command,
         settings: &Settings,
@@ -35,6 +35,7 @@ impl Process {
     ) -> io::Result<Self> {
         settings.export(&mut command);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+
         let mut output = BufReader::new(child.stdout.take().unwrap());
         std::thread::spawn(move || {
             let mut line = String::new();
@@ -47,21 +48,24 @@ impl Process {
     }
 
     pub fn send(&self, command: &str) -> io::Result<()> {
-        // In one write, so that the commands of several threads do not mix.
-        self.0.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?.write_all(format!("{command}\n").as_bytes())
+        let mut input = self.0.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
+        // The line is sent in one write, so that the commands of several threads do not mix.
+        input.write_all(format!("{command}\n").as_bytes())
     }
 
-    /// `None` after [`Self::kill`], because the number may then belong to another process.
+    /// The process ID. `None` after [`Self::kill`], because the ID may then belong to another process.
     pub fn pid(&self) -> Option<Pid> {
-        // Waiting for a child closes its input.
-        self.0.stdin.is_some().then(|| Pid::from_child(&self.0))
+        // Waiting for a child closes the child's input.
+        let is_reaped = self.0.stdin.is_none();
+        if is_reaped { None } else { Some(Pid::from_child(&self.0)) }
     }
 
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(kill_process(self.pid().ok_or(io::ErrorKind::NotFound)?, signal)?)
+        let pid = self.pid().ok_or(io::ErrorKind::NotFound)?;
+        Ok(kill_process(pid, signal)?)
     }
 
-    /// Kills the process with `SIGKILL`, so that it releases nothing, and waits for its end.
+    /// Kills the process with `SIGKILL`, so that the peer releases no lock, and waits until the process has exited.
     pub fn kill(&mut self) -> io::Result<()> {
         self.0.kill()?;
         self.0.wait().map(drop)
@@ -93,16 +97,20 @@ mod tests {
             attempt_timeout: None,
             check_interval: Settings::CHECK_INTERVAL,
         };
+
+        // The shell reports the command and some settings, and then begins a line that it never completes.
         let mut shell = Command::new("sh");
         let report = r#""$word $PEER_LEASE_MS $PEER_REFRESH_MS ${PEER_ATTEMPT_TIMEOUT_MS-none}""#;
         shell.args(["-c", &format!(r"read word; printf '%s\nfrom 1' {report}; read word")]);
         let (sender, lines) = channel();
         let mut peer = Process::start(shell, &settings, move |line| sender.send(line.to_owned()).unwrap()).unwrap();
+
         peer.send("hello").unwrap();
         assert_eq!(lines.recv().unwrap(), "hello 2000 50 none");
+
         peer.kill().unwrap();
         assert_eq!(lines.recv().ok(), None);
         assert_eq!(peer.pid(), None);
-        assert!(peer.send("hello").is_err());
+        assert_eq!(peer.send("hello").unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 }

@@ -14,6 +14,7 @@ use crate::clock::wall_clock;
 /// Credentials that expire after two seconds.
 #[derive(Debug, Clone, Default)]
 pub struct ShortLived {
+    /// How often the SDK has asked for credentials.
     pub provided: Arc<AtomicUsize>,
 }
 
@@ -23,8 +24,10 @@ impl ProvideCredentials for ShortLived {
         Self: 'a,
     {
         self.provided.fetch_add(1, Ordering::SeqCst);
+
         let expiry = wall_clock() + Duration::from_secs(2);
-        future::ProvideCredentials::ready(Ok(Credentials::new("id", "secret", None, Some(expiry), "test")))
+        let credentials = Credentials::new("id", "secret", None, Some(expiry), "test");
+        future::ProvideCredentials::ready(Ok(credentials))
     }
 }
 
@@ -46,7 +49,7 @@ pub fn client(endpoint: &str) -> Client {
     Client::from_conf(config(endpoint, permanent()).build())
 }
 
-/// A client that must renew its credentials all the time.
+/// A client that must renew its credentials at least every two seconds.
 pub fn renewing_client(endpoint: &str, credentials: &ShortLived) -> Client {
     Client::from_conf(config(endpoint, credentials.clone()).build())
 }

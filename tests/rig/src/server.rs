@@ -1,4 +1,4 @@
-//! The embedded engine behind a loopback port, with a network that fails on request.
+//! The embedded engine behind a loopback port, with a network that fails as the test chooses.
 //!
 //! A [`Server`] has a runtime of its own, so it responds whatever the test does to its threads and its clock. Each port
 //! serves HTTP and HTTPS. For clients that need different networks, open a port for each.
@@ -7,7 +7,7 @@ mod http;
 mod log;
 mod network;
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,23 +21,23 @@ pub use log::{Call, Log};
 use network::{BACKLOG, Handler, Network, bind};
 pub use network::{Distance, Errors, Faults, NewConnections, Resets};
 
-/// One port of a store. Dropping it closes the port, and the store ends with its last port.
+/// One port of a store. Dropping a server closes its port, and the store shuts down when its last port is closed.
 pub struct Server {
     pub address: SocketAddr,
-    /// Identifies the requests to this port in the log.
+    /// The number that identifies the requests to this port in the log.
     pub client: usize,
     store: Arc<Store>,
     network: Arc<Network>,
     accepting: JoinHandle<()>,
 }
 
-/// What the ports of a server share.
+/// The state that all ports share.
 struct Store {
-    /// `None` only while it is dropped.
+    /// `None` only while the store is being dropped.
     runtime: Option<Runtime>,
     handler: Handler,
     log: Log,
-    ports: AtomicUsize,
+    ports_opened: AtomicUsize,
 }
 
 impl Server {
@@ -46,13 +46,14 @@ impl Server {
         Self::of(&Embedded::in_memory().unwrap())
     }
 
+    /// Serves an existing engine.
     pub fn of(engine: &Embedded) -> Self {
         let engine = engine.clone();
         Self::with_handler(move |request| request.dispatch(engine.clone()))
     }
 
-    /// Leaves each request that gets through the network to `handler`. It may deny or change the request, play another
-    /// service, or call [`Request::dispatch`]. It runs to its end even if the client disconnects.
+    /// Passes each request that gets through the network to `handler`. The handler may deny or change the request,
+    /// imitate another service, or call [`Request::dispatch`]. The handler finishes even if the client disconnects.
     pub fn with_handler<F>(handler: impl Fn(Request) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Response> + Send + 'static,
@@ -61,24 +62,26 @@ impl Server {
             runtime: Some(Runtime::new().unwrap()),
             handler: Arc::new(move |request| handler(request).boxed()),
             log: Log::default(),
-            ports: AtomicUsize::new(0),
+            ports_opened: AtomicUsize::new(0),
         };
         Self::listen(Arc::new(store), Distance::default())
     }
 
-    /// Opens another port of the same store. It has a network of its own, without faults.
+    /// Opens another port of the same store. The new port has a network of its own, without faults.
     pub fn open_port(&self, distance: Distance) -> Self {
         Self::listen(Arc::clone(&self.store), distance)
     }
 
     fn listen(store: Arc<Store>, distance: Distance) -> Self {
-        let client = store.ports.fetch_add(1, Ordering::Relaxed);
+        let client = store.ports_opened.fetch_add(1, Ordering::Relaxed);
         let network = Arc::new(Network::new(client, distance, Arc::clone(&store.handler), store.log.clone()));
+
         let runtime = store.runtime.as_ref().unwrap().handle().clone();
         let _context = runtime.enter();
-        let socket = bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let socket = bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let listener = socket.listen(BACKLOG).unwrap();
         let address = listener.local_addr().unwrap();
+
         let accepting = runtime.spawn(Arc::clone(&network).listen(listener));
         Self { address, client, store, network, accepting }
     }

@@ -16,7 +16,7 @@ use crate::simulated::roles::Iam;
 /// A request to DynamoDB.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The id of the access key.
+    /// The ID of the access key that signed the request.
     pub signer: String,
     pub action: String,
     pub body: Value,
@@ -28,10 +28,10 @@ impl Call {
     }
 }
 
-/// May change a request. `false` denies it.
+/// A function that may change a request, and returns whether the request is allowed.
 type Rule = Box<dyn Fn(&mut Call) -> bool + Send>;
 
-/// The code of the error with which a request fails, if it does.
+/// A function that returns the error code with which a request fails, or `None` if the engine should serve the request.
 type Failure = Box<dyn Fn(&Call) -> Option<&'static str> + Send>;
 
 struct Service {
@@ -47,7 +47,7 @@ pub struct Aws {
     service: Arc<Service>,
     denied: Arc<Mutex<Vec<String>>>,
     pub table: Place,
-    /// It serves HTTP, and HTTPS with the certificate in `~/ca.pem`.
+    /// The server's port, which serves HTTP, and HTTPS with the certificate in `~/ca.pem`.
     pub port: u16,
 }
 
@@ -61,12 +61,15 @@ impl Aws {
             calls: Mutex::default(),
             edit: Mutex::new(|body| body),
         });
+
         let shared = Arc::clone(&service);
         let server = Server::with_handler(move |request| Arc::clone(&shared).respond(request));
+
         table.write("ca.pem", certificate());
-        // This one authority replaces those of the host, which differ and are slow to load.
+        // `system.pem` replaces the host's certificate authorities, which differ between hosts and are slow to load.
         let unrelated = rcgen::generate_simple_self_signed(["unrelated.test".to_owned()]).unwrap();
         table.write("system.pem", &unrelated.cert.pem());
+
         Self { port: server.address.port(), server, service, denied: Arc::default(), table }
     }
 
@@ -78,6 +81,7 @@ impl Aws {
         self.table.write(file, text);
     }
 
+    /// Passes each request to `rule`, which may change the request. If `rule` returns false, the request is denied.
     pub fn rule(&self, rule: impl Fn(&mut Call) -> bool + Send + 'static) {
         *self.service.rule.lock().unwrap() = Box::new(rule);
     }
@@ -87,23 +91,24 @@ impl Aws {
         *self.service.failure.lock().unwrap() = Box::new(failure);
     }
 
-    /// While it is set, no request gets a response.
+    /// While the server is silent, no request gets a response.
     pub fn set_silent(&self, is_silent: bool) {
         self.server.set_faults(Faults { cut: is_silent, ..Faults::default() });
     }
 
-    /// Changes each response of the table.
+    /// Passes the body of each response of the engine through `edit`.
     pub fn edit_responses(&self, edit: fn(String) -> String) {
         *self.service.edit.lock().unwrap() = edit;
     }
 
-    /// The printed policies for a name. `roles` has one, or several with blanks between them.
+    /// The policies that `table policy` prints for `name`. `roles` is one role, or several roles separated by spaces.
     pub fn policies(&self, roles: &str, name: &str) -> Iam {
         let print = |role| self.table.run(&["table", "policy", role, "--name", name]).ok().stdout;
-        Iam::new(&roles.split(' ').map(print).collect::<Vec<_>>())
+        let policies: Vec<String> = roles.split(' ').map(print).collect();
+        Iam::new(&policies)
     }
 
-    /// Denies all that the printed policies do not allow for the name `billing`.
+    /// Denies each request that the policies of `roles` for the name `billing` do not allow.
     pub fn assume(&self, roles: &str) {
         self.enforce(self.policies(roles, "billing"));
     }
@@ -111,32 +116,38 @@ impl Aws {
     pub fn enforce(&self, iam: Iam) {
         let denied = Arc::clone(&self.denied);
         self.rule(move |call| {
-            let denial = iam.denies(&call.action, &call.body.to_string());
-            denied.lock().unwrap().extend(denial.clone());
-            denial.is_none()
+            let Some(denial) = iam.denies(&call.action, &call.body.to_string()) else { return true };
+            denied.lock().unwrap().push(denial);
+            false
         });
     }
 
-    /// What the policies have denied since the last call.
+    /// The requests that the policies have denied since the last call of this method.
     pub fn denied(&self) -> Vec<String> {
         std::mem::take(&mut self.denied.lock().unwrap())
     }
 
-    /// The requests since the last call.
+    /// The requests to DynamoDB since the last call of this method.
     pub fn calls(&self) -> Vec<Call> {
         std::mem::take(&mut self.service.calls.lock().unwrap())
     }
 
-    /// The program with exported keys. As in a shell, `line` may begin with variables.
+    /// The program with an access key in its environment, and with this server as the endpoint of all AWS services. As
+    /// in a shell, `line` may begin with assignments of environment variables.
     pub fn command(&self, line: &str) -> Command {
-        let (mut command, url) = (program(), format!("http://127.0.0.1:{}", self.port));
+        let mut command = program();
         command.current_dir(self.home()).env("HOME", self.home()).env("NO_PROXY", "127.0.0.1,localhost");
         command.env("SSL_CERT_FILE", self.home().join("system.pem")).env_remove("SSL_CERT_DIR");
-        command
-            .envs(["", "_STS", "_SSO", "_SSO_OIDC", "_SIGNIN"].map(|name| (format!("AWS_ENDPOINT_URL{name}"), &url)));
+
+        let url = format!("http://127.0.0.1:{}", self.port);
+        for service in ["", "_STS", "_SSO", "_SSO_OIDC", "_SIGNIN"] {
+            command.env(format!("AWS_ENDPOINT_URL{service}"), &url);
+        }
         command.envs([("AWS_REGION", "eu-west-1"), ("AWS_ACCESS_KEY_ID", "EXPORTED"), ("AWS_SECRET_ACCESS_KEY", "s")]);
-        command.envs(line.split_whitespace().map_while(|word| word.split_once('=')));
-        command.args(line.split_whitespace().skip_while(|word| word.contains('=')));
+
+        let variables = line.split_whitespace().map_while(|word| word.split_once('='));
+        let arguments = line.split_whitespace().skip_while(|word| word.contains('='));
+        command.envs(variables).args(arguments);
         command
     }
 
@@ -147,37 +158,69 @@ impl Aws {
 
 impl Service {
     async fn respond(self: Arc<Self>, mut request: Request) -> Response {
-        let signer =
-            request.header("authorization").and_then(|text| text.split(['=', '/']).nth(1)).unwrap_or("WEB").to_owned();
-        if let Some(token) = request.header("x-amz-sso_bearer_token") {
-            let keys = json!({
-                "accessKeyId": token, "secretAccessKey": "s", "sessionToken": "t", "expiration": 4_000_000_000_000_u64,
-            });
-            return Response::new(200, json!({ "roleCredentials": keys }).to_string());
+        if let Some(bearer_token) = request.header("x-amz-sso_bearer_token") {
+            return sso_credentials(bearer_token);
         }
-        let Some(action) = request.operation() else {
-            let (_, action) = form_urlencoded::parse(&request.body).find(|(name, _)| name == "Action").unwrap();
-            let assumed = format!(
-                "<{action}Response><{action}Result><Credentials><AccessKeyId>ROLE-OF-{signer}</AccessKeyId>\
-                 <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
-                 <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></{action}Result></{action}Response>"
-            );
-            return Response::new(200, assumed);
-        };
-        let mut call = Call { signer, action: action.to_owned(), body: request.json.clone() };
+        let Some(action) = request.operation() else { return sts_credentials(&request) };
+
+        let mut call =
+            Call { signer: signer(&request).to_owned(), action: action.to_owned(), body: request.json.clone() };
         self.calls.lock().unwrap().push(call.clone());
-        if !self.rule.lock().unwrap()(&mut call) {
-            let denied =
-                json!({ "__type": "com.amazon.coral.service#AccessDeniedException", "Message": "not authorized" });
-            return Response::new(400, denied.to_string());
+
+        let is_allowed = self.rule.lock().unwrap()(&mut call);
+        if !is_allowed {
+            return access_denied();
         }
         if let Some(code) = self.failure.lock().unwrap()(&call) {
-            let error = json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{code}"), "message": code });
-            return Response::new(if code == "InternalServerError" { 500 } else { 400 }, error.to_string());
+            return dynamodb_error(code);
         }
+
+        // The rule may have changed the body.
         request.body = call.body.to_string().into();
         let mut response = request.dispatch(self.engine.clone()).await;
-        response.body = self.edit.lock().unwrap()(String::from_utf8(response.body).unwrap()).into();
+
+        let edit = *self.edit.lock().unwrap();
+        let body = String::from_utf8(response.body).unwrap();
+        response.body = edit(body).into();
         response
     }
+}
+
+/// The ID of the access key that signed a request. A request with a web identity has no signature, and gives `WEB`.
+fn signer(request: &Request) -> &str {
+    // The header begins with `AWS4-HMAC-SHA256 Credential=ID/`.
+    let key_id = request.header("authorization").and_then(|header| header.split(['=', '/']).nth(1));
+    key_id.unwrap_or("WEB")
+}
+
+/// The response of SSO: credentials whose access key ID is the bearer token.
+fn sso_credentials(bearer_token: &str) -> Response {
+    let credentials = json!({
+        "accessKeyId": bearer_token, "secretAccessKey": "s", "sessionToken": "t", "expiration": 4_000_000_000_000_u64,
+    });
+    Response::new(200, json!({ "roleCredentials": credentials }).to_string())
+}
+
+/// The response of STS to a request to assume a role: credentials whose access key ID is `ROLE-OF-{signer}`.
+fn sts_credentials(request: &Request) -> Response {
+    let signer = signer(request);
+    let (_, action) = form_urlencoded::parse(&request.body).find(|(name, _)| name == "Action").unwrap();
+
+    let body = format!(
+        "<{action}Response><{action}Result><Credentials><AccessKeyId>ROLE-OF-{signer}</AccessKeyId>\
+         <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
+         <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></{action}Result></{action}Response>"
+    );
+    Response::new(200, body)
+}
+
+fn access_denied() -> Response {
+    let error = json!({ "__type": "com.amazon.coral.service#AccessDeniedException", "Message": "not authorized" });
+    Response::new(400, error.to_string())
+}
+
+fn dynamodb_error(code: &str) -> Response {
+    let status = if code == "InternalServerError" { 500 } else { 400 };
+    let error = json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{code}"), "message": code });
+    Response::new(status, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Bash as the caller of the program, in a session of its own. It needs util-linux and GNU's `env`.
+//! Bash as the caller of the program, in a session of its own. This module needs util-linux and GNU's `env`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,11 +11,11 @@ use super::terminal::start_on_terminal;
 /// How Bash runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// As in CI or under cron.
+    /// A script without a terminal, as in CI or under cron.
     ScriptWithoutTerminal,
-    /// Its commands share its process group.
+    /// A script at a terminal. The script's commands share the shell's process group.
     ScriptAtTerminal,
-    /// Interactive, so each command gets a process group of its own.
+    /// An interactive shell, which gives each command a process group of its own.
     Prompt,
 }
 
@@ -27,25 +27,28 @@ pub struct Bash {
 }
 
 impl Bash {
-    /// Runs a line in the folder. `$E` is `dynamo-elector` with the table of the place.
+    /// Starts Bash with `line` in the folder of the place. In the line, `$E` is `dynamo-elector` with the place's table.
     pub fn start(place: &Place, caller: Caller, line: &str) -> Self {
-        let words = match caller {
+        let shell = match caller {
             Caller::ScriptWithoutTerminal => "setsid bash -c",
             Caller::ScriptAtTerminal => "setsid --ctty bash -c",
             Caller::Prompt => "setsid --ctty bash --norc --noediting +o history -ic",
         };
-        // The path of the program may have blanks, which the shell would split `$E` at.
+
+        // `$E` names a link, because the program's path may contain spaces, at which the shell would split `$E`.
         let link = place.path().join("dynamo-elector");
         if !link.exists() {
             std::os::unix::fs::symlink(built_program(), link).unwrap();
         }
+
         let mut command = program_at("env".as_ref());
-        command.arg("--default-signal").args(words.split(' ')).arg(line).current_dir(place.path());
+        command.arg("--default-signal").args(shell.split(' ')).arg(line).current_dir(place.path());
         command.env("E", "./dynamo-elector --embedded locks.db");
 
         if caller == Caller::ScriptWithoutTerminal {
             let process = place.logged(command);
-            return Self { process, screen: File::open(place.path().join("output")).unwrap() };
+            let screen = File::open(place.path().join("output")).unwrap();
+            return Self { process, screen };
         }
         let (process, screen) = start_on_terminal(command);
         Self { process, screen }
@@ -56,6 +59,7 @@ impl Bash {
     }
 
     /// Waits until the terminal shows `text`. Returns the output up to then, which later calls don't return again.
+    #[track_caller]
     pub fn wait_for_screen(&mut self, text: &str) -> String {
         let mut output = Vec::new();
         wait_for(text, || {
@@ -66,7 +70,8 @@ impl Bash {
         })
     }
 
-    /// Waits for the end of the shell, and returns its status and all output.
+    /// Waits until the shell has exited, and returns its exit status and the remaining output.
+    #[track_caller]
     pub fn finish(&mut self) -> (ExitStatus, String) {
         let mut output = Vec::new();
         let status = wait_for("the end of the shell", || {

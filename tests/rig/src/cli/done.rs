@@ -1,10 +1,13 @@
-//! Commands that have run to their end.
+//! The results of commands that have exited.
 
 use std::process::Command;
 
 use serde_json::Value;
 
-/// What a process has left.
+/// The endings of the names of JSON fields whose values depend on when a command runs.
+const TIME_SUFFIXES: [&str; 4] = ["_ago", "unix_ms", "since_ms", "next_in_ms"];
+
+/// The exit code and the output of a process.
 #[derive(Debug)]
 pub struct Done {
     pub code: i32,
@@ -12,6 +15,7 @@ pub struct Done {
     pub stderr: String,
 }
 
+/// Runs a command until it exits.
 pub fn finish(mut command: Command) -> Done {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -30,39 +34,53 @@ impl Done {
         self
     }
 
-    /// The document on stdout. Durations are replaced by 0.
+    /// The JSON document on stdout, as [`stable`] returns it.
     #[track_caller]
     pub fn json(&self) -> Value {
         stable(&self.stdout)
     }
 
-    /// The kind of the error on stderr.
+    /// The kind of the JSON error on stderr. Fails the test if the error has another schema or no message.
     #[track_caller]
     pub fn error_kind(&self) -> String {
-        let error = stable(&self.stderr);
-        assert_eq!(error["schema"], 1);
-        assert!(error["error"]["message"].as_str().is_some_and(|message| !message.is_empty()), "{error}");
-        error["error"]["kind"].as_str().unwrap().to_owned()
+        let document = stable(&self.stderr);
+        assert_eq!(document["schema"], 1, "{document}");
+
+        let error = &document["error"];
+        let message = error["message"].as_str().unwrap_or_default();
+        assert!(!message.is_empty(), "the error has no message: {document}");
+
+        error["kind"].as_str().unwrap().to_owned()
     }
 }
 
+/// Parses one line of JSON, and replaces each timestamp and age with 0, so that a test can compare the whole document.
 #[track_caller]
 pub fn stable(line: &str) -> Value {
-    assert_eq!(line.lines().count(), 1, "{line:?}");
+    assert_eq!(line.lines().count(), 1, "expected one line of JSON: {line:?}");
+
     let mut document = serde_json::from_str(line).unwrap();
-    without_ages(&mut document);
+    set_times_to_zero(&mut document);
     document
 }
 
-fn without_ages(value: &mut Value) {
+fn set_times_to_zero(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            for (name, value) in fields {
-                let is_age = ["_ago", "unix_ms", "since_ms", "next_in_ms"].iter().any(|end| name.ends_with(end));
-                if is_age && value.is_number() { *value = 0.into() } else { without_ages(value) }
+            for (name, field) in fields {
+                let is_time = TIME_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+                if is_time && field.is_number() {
+                    *field = 0.into();
+                } else {
+                    set_times_to_zero(field);
+                }
             }
         }
-        Value::Array(values) => values.iter_mut().for_each(without_ages),
+        Value::Array(elements) => {
+            for element in elements {
+                set_times_to_zero(element);
+            }
+        }
         _ => {}
     }
 }

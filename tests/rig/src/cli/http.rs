@@ -1,6 +1,6 @@
-//! A small HTTP client. It shares no code with the server.
+//! A small HTTP client. The client shares no code with the server under test.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Long enough for a process that is stopped for some seconds.
+/// The timeout of a read, which is long enough for a server that a test has stopped for some seconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The address of a server.
 #[derive(Debug, Clone)]
 pub enum Server {
     Tcp(String),
@@ -20,7 +21,7 @@ pub enum Server {
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
-    /// In lower case.
+    /// The status line and the headers, in lower case.
     pub head: String,
     pub body: String,
 }
@@ -41,33 +42,36 @@ impl Response {
 
 impl Server {
     fn connect(&self) -> std::io::Result<Box<dyn Stream>> {
-        Ok(match self {
+        match self {
             Self::Tcp(address) => {
                 let stream = TcpStream::connect(address)?;
                 stream.set_read_timeout(Some(TIMEOUT))?;
-                Box::new(stream)
+                Ok(Box::new(stream))
             }
             Self::Unix(path) => {
                 let stream = UnixStream::connect(path)?;
                 stream.set_read_timeout(Some(TIMEOUT))?;
-                Box::new(stream)
+                Ok(Box::new(stream))
             }
-        })
+        }
     }
 
     /// Sends a request, and leaves the response unread.
     pub fn open(&self, request: &str, headers: &str) -> std::io::Result<Box<dyn Read + Send>> {
         let mut stream = self.connect()?;
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-        // One write: the server may respond and close before a further piece.
-        stream.write_all(format!("{request} HTTP/1.1\r\n{host}Connection: close\r\n{headers}\r\n").as_bytes())?;
+        let message = format!("{request} HTTP/1.1\r\n{host}Connection: close\r\n{headers}\r\n");
+
+        // The request is sent in one write, because the server may respond and disconnect before a second write.
+        stream.write_all(message.as_bytes())?;
         Ok(Box::new(stream))
     }
 
-    /// `request` is a method and a path. Each header ends with `\r\n`.
+    /// Sends a request, and reads the response. `request` is a method and a path. Each header ends with `\r\n`.
     pub fn send(&self, request: &str, headers: &str) -> std::io::Result<Response> {
         let mut text = String::new();
         self.open(request, headers)?.read_to_string(&mut text)?;
+
         let (head, body) = text.split_once("\r\n\r\n").ok_or(std::io::ErrorKind::UnexpectedEof)?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or(std::io::ErrorKind::InvalidData)?;
@@ -84,32 +88,22 @@ impl Server {
 
     /// Sends a form, as a browser does.
     pub fn post_form(&self, path: &str, headers: &str, form: &str) -> Response {
-        // The body follows the last header. The line break after it belongs to no request.
+        // The body follows the last header. The line break that `open` appends is outside of the content length.
         let headers = format!("{headers}Content-Length: {}\r\n\r\n{form}", form.len());
         self.send(&format!("POST {path}"), &headers).unwrap()
     }
 
-    /// The events after a position, or from a snapshot on.
+    /// The server-sent events after the position `after`. Without a position, the stream begins with a snapshot.
     pub fn events(&self, path: &str, after: Option<&str>) -> impl Iterator<Item = Event> + use<> {
         let headers = after.map(|position| format!("Last-Event-ID: {position}\r\n")).unwrap_or_default();
-        let mut lines = BufReader::new(self.open(&format!("GET {path}"), &headers).unwrap()).lines();
-        std::iter::from_fn(move || {
-            let mut event = Event::default();
-            loop {
-                let line = lines.next()?.ok()?;
-                match line.split_once(": ") {
-                    Some(("event", kind)) => event.kind = kind.to_owned(),
-                    Some(("id", id)) => event.id = id.to_owned(),
-                    Some(("data", data)) => event.data = serde_json::from_str(data).unwrap(),
-                    _ if line.is_empty() && !event.kind.is_empty() => return Some(event),
-                    // The header, chunk sizes and comments.
-                    _ => {}
-                }
-            }
-        })
+        let response = self.open(&format!("GET {path}"), &headers).unwrap();
+
+        let mut lines = BufReader::new(response).lines();
+        std::iter::from_fn(move || Event::read(&mut lines))
     }
 }
 
+/// A server-sent event.
 #[derive(Debug, Default)]
 pub struct Event {
     pub kind: String,
@@ -118,6 +112,26 @@ pub struct Event {
 }
 
 impl Event {
+    /// Reads the next event. Returns `None` if the stream ends or fails first.
+    fn read(lines: &mut Lines<impl BufRead>) -> Option<Self> {
+        let mut event = Self::default();
+        loop {
+            let line = lines.next()?.ok()?;
+            if line.is_empty() && !event.kind.is_empty() {
+                return Some(event);
+            }
+
+            match line.split_once(": ") {
+                Some(("event", kind)) => event.kind = kind.to_owned(),
+                Some(("id", id)) => event.id = id.to_owned(),
+                Some(("data", data)) => event.data = serde_json::from_str(data).unwrap(),
+                // The other lines are the response's head, chunk sizes and comments.
+                _ => {}
+            }
+        }
+    }
+
+    /// The sequence number with which the event's ID begins.
     pub fn number(&self) -> u64 {
         self.id.split('-').next().unwrap().parse().unwrap()
     }

@@ -4,8 +4,8 @@ use super::place::Place;
 use super::process::{Running, wait_until};
 use crate::exclusion::{Hold, assert_exclusive, terms};
 
-/// Writes a line each 20 ms: the time, the fencing token and who writes. A process that has left its session and ignores
-/// `SIGTERM` does the same.
+/// A shell script that appends a line to the file `journal` every 20 ms: the time, the fencing token and the writer's
+/// name. The script has two writers, `main` and `daemon`. Both ignore `SIGTERM`, and `daemon` has a session of its own.
 pub const WORKER: &str = r#"
     trap "" TERM
     act='while true; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN $WHO" >> journal; sleep 0.02; done'
@@ -13,60 +13,68 @@ pub const WORKER: &str = r#"
     WHO=main sh -c "$act"
 "#;
 
-/// One effect of a worker.
+/// One line that a worker has written to a journal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Effect {
-    /// In nanoseconds since 1970.
+    /// The time of the write, in nanoseconds since 1970.
     pub at: u64,
     pub token: u64,
     pub who: String,
 }
 
+impl Effect {
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        let at = words.next()?.parse().ok()?;
+        let token = words.next()?.parse().ok()?;
+        let who = words.next()?.to_owned();
+        Some(Self { at, token, who })
+    }
+}
+
 impl Place {
-    /// All effects so far, in the order of time.
+    /// All effects in the file `journal` so far, in the order of time.
     pub fn effects(&self) -> Vec<Effect> {
         self.effects_in("journal")
     }
 
     pub fn effects_in(&self, journal: &str) -> Vec<Effect> {
-        let effect = |line: &String| {
-            let mut words = line.split(' ');
-            let mut number = || words.next()?.parse().ok();
-            Some(Effect { at: number()?, token: number()?, who: words.next()?.to_owned() })
-        };
-        let mut effects: Vec<Effect> = self.lines(journal).iter().filter_map(effect).collect();
+        let mut effects: Vec<Effect> = self.lines(journal).iter().filter_map(|line| Effect::parse(line)).collect();
         effects.sort();
         effects
     }
 
-    /// Waits until both processes of the worker are active in this term.
+    /// Waits until both writers of [`WORKER`] have written a line with this fencing token.
     #[track_caller]
     pub fn wait_for_term(&self, token: u64) {
-        wait_until("the worker of the next term", || {
+        wait_until(&format!("the worker of term {token}"), || {
             let effects = self.effects();
-            ["main", "daemon"]
-                .iter()
-                .all(|who| effects.iter().any(|effect| effect.token == token && effect.who == *who))
+            let has_written = |who: &str| effects.iter().any(|effect| effect.token == token && effect.who == who);
+            has_written("main") && has_written("daemon")
         });
     }
 
-    /// The second term works, and nothing of the first one does.
+    /// Checks that the worker of the second term runs, and that no process of the first term still writes.
     #[track_caller]
     pub fn assert_takeover(&self) {
         self.wait_for_term(2);
-        let effects = self.effects().len();
-        wait_until("more work", || self.effects().len() > effects + 6);
+
+        // While the journal grows, a surviving process of the first term has time to write a line too.
+        let at_takeover = self.effects().len();
+        wait_until("more work", || self.effects().len() > at_takeover + 6);
+
         self.assert_no_overlap();
     }
 
-    /// Two replicas, the first of which leads.
+    /// Starts two replicas that run [`WORKER`], and returns the leader and then the follower.
     pub fn replicas(&self) -> [Running; 2] {
-        let first = self.supervise(&[], WORKER);
+        let leader = self.supervise(&[], WORKER);
         self.wait_for_term(1);
-        [first, self.follow(&[], WORKER)]
+        let follower = self.follow(&[], WORKER);
+        [leader, follower]
     }
 
-    /// No two terms were active at one time.
+    /// Checks that the file `journal` shows no two terms that were active at the same time.
     #[track_caller]
     pub fn assert_no_overlap(&self) {
         self.assert_no_overlap_in("journal");
@@ -74,8 +82,8 @@ impl Place {
 
     #[track_caller]
     pub fn assert_no_overlap_in(&self, journal: &str) {
-        assert_exclusive(&terms(
-            self.effects_in(journal).iter().map(|effect| Hold::at(journal, effect.token, effect.at)),
-        ));
+        let effects = self.effects_in(journal);
+        let sightings = effects.iter().map(|effect| Hold::at(journal, effect.token, effect.at));
+        assert_exclusive(&terms(sightings));
     }
 }

@@ -12,16 +12,17 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::done::{Done, finish};
-use super::process::{Running, built_program, program_at, thread_states, wait_for, wait_until};
+use super::process::{Running, STOPPED, built_program, program_at, thread_states, wait_for, wait_until};
 use crate::simulated::support::{put, text};
 
-/// Each place shares it. A test that takes all processors has it alone.
+/// Each place holds this lock for reading. A test that needs all processors holds the lock for writing.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// With this timing, another process leads at most 3 s after the last heartbeat, and everything is dead after 2.7 s.
+/// The timing preset of most tests. After a leader's last heartbeat, its command is dead within 2.7 s, and another
+/// process leads within 3 s.
 pub const TIMING: &str = "aggressive";
 
-/// These verbs hold no lease, so [`TIMING`] would only let their requests time out on a busy host.
+/// These subcommands hold no lease, so [`TIMING`] would only let their requests time out on a busy host.
 const QUERIES: [&str; 6] = ["history", "jobs", "list", "shards", "status", "unlock"];
 
 /// The arguments of a command: a list of words, or a line whose words have no blanks.
@@ -63,7 +64,7 @@ impl Arguments for Vec<&str> {
 pub struct Place {
     path: PathBuf,
     program: PathBuf,
-    /// `None` leaves the timing to the program.
+    /// The value of `--timing`. With `None`, commands get no such option.
     timing: Option<&'static str>,
     /// `None` if the folder belongs to another place.
     folder: Option<TempDir>,
@@ -71,10 +72,11 @@ pub struct Place {
 }
 
 impl Place {
-    /// An empty folder for processes that compete. They have the timing [`TIMING`], and the first one creates the table.
+    /// An empty folder for competing processes with the timing [`TIMING`]. The first process creates the table.
     #[allow(clippy::new_without_default, reason = "it creates a folder, and may wait")]
     pub fn new() -> Self {
-        Self::create(Some(MACHINE.read().unwrap_or_else(PoisonError::into_inner)))
+        let machine = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
+        Self::create(Some(machine))
     }
 
     /// An empty folder in which commands get no `--timing`, as queries on an operator's machine.
@@ -84,20 +86,23 @@ impl Place {
         place
     }
 
-    /// The same with an empty table.
+    /// Like [`without_table`](Self::without_table), but the folder has an empty table.
     pub fn with_table() -> Self {
         let place = Self::without_table();
         place.run("table create").ok();
         place
     }
 
-    /// Waits until no other test runs.
+    /// Waits until no other test has a place, and creates `number` places. Other tests wait until the guard is dropped.
     pub fn alone(number: usize) -> (RwLockWriteGuard<'static, ()>, Vec<Self>) {
-        (MACHINE.write().unwrap(), (0..number).map(|_| Self::create(None)).collect())
+        let machine = MACHINE.write().unwrap();
+        let places = (0..number).map(|_| Self::create(None)).collect();
+        (machine, places)
     }
 
     fn create(machine: Option<RwLockReadGuard<'static, ()>>) -> Self {
-        let (folder, program) = (tempfile::tempdir().unwrap(), built_program());
+        let folder = tempfile::tempdir().unwrap();
+        let program = built_program();
         Self { path: folder.path().to_owned(), program, timing: Some(TIMING), folder: Some(folder), _machine: machine }
     }
 
@@ -129,26 +134,28 @@ impl Place {
 
         let words = arguments.words();
         let is_query = words.first().is_some_and(|verb| QUERIES.contains(verb));
-        match self.timing {
-            Some(TIMING) if is_query => {}
-            Some(timing) => _ = command.args(["--timing", timing]),
-            None => {}
+        if let Some(timing) = self.timing
+            && !(is_query && timing == TIMING)
+        {
+            command.args(["--timing", timing]);
         }
+
         command.args(words).current_dir(self.path());
         command
     }
 
-    /// Runs the program to its end.
+    /// Runs the program until it exits.
     pub fn run(&self, arguments: &(impl Arguments + ?Sized)) -> Done {
         finish(self.command(arguments))
     }
 
-    /// Runs a shell script whenever it leads.
+    /// Starts a candidate in the election `e`, which runs the shell script while it leads.
     pub fn supervise(&self, options: &[&str], script: &str) -> Running {
         Running::start(self.candidate(options, script))
     }
 
-    /// The same beside a leader. Returns when it waits.
+    /// Like [`supervise`](Self::supervise) while another process leads. Returns when the new candidate has reported in
+    /// the file `output` that it is waiting.
     pub fn follow(&self, options: &[&str], script: &str) -> Running {
         let follower = self.logged(self.candidate(options, script));
         self.wait_for_line("output", "waiting: ");
@@ -157,20 +164,23 @@ impl Place {
 
     /// Starts a command whose stdout and stderr go to a new file `output`.
     pub fn logged(&self, mut command: Command) -> Running {
-        _ = std::fs::remove_file(self.path().join("output"));
-        let output = File::create(self.path().join("output")).unwrap();
+        let path = self.path().join("output");
+        // An earlier process may still write to the old file.
+        _ = std::fs::remove_file(&path);
+        let output = File::create(path).unwrap();
+
         command.stdout(output.try_clone().unwrap()).stderr(output);
         Running::start(command)
     }
 
-    /// `cron` on the file `crontab`, with its output in `output`.
+    /// Starts `cron` with the jobs in the file `crontab`. The process writes to the file `output`.
     pub fn cron(&self, options: &[&str]) -> Running {
         self.logged(self.command(&[&["cron", "--name", "e", "crontab"], options].concat()))
     }
 
     fn candidate(&self, options: &[&str], script: &str) -> Command {
         let program = self.command(&[&["run", "--name", "e"], options, &["--", "sh", "-c", script]].concat());
-        // Only GNU's `env` can reset a signal, and only tests for Linux need that.
+        // Only GNU's `env` can reset a signal, and only tests for Linux need the reset.
         if cfg!(not(target_os = "linux")) {
             return program;
         }
@@ -182,26 +192,29 @@ impl Place {
         command
     }
 
-    /// Starts a process that leads `name` as `owner`, with the timing of three seconds.
+    /// Starts `run` as `owner` with the timing [`TIMING`], and waits until the process leads the election `name`.
     pub fn lead(&self, name: &str, owner: &str) -> Running {
+        // The record names a leader before that leader has received the response to its claim. So the leader's command
+        // creates a file, and this function waits for the file.
+        let marker = self.path().join(format!("{owner}.leads"));
+        _ = std::fs::remove_file(&marker);
+
         let options = format!("--owner {owner} run --name {name} --id {owner} --advertise http://{owner}");
-        // The record shows a leader before that process has seen its response.
-        let sign = self.path().join(format!("{owner}.leads"));
         let mut command = self.with_timing(TIMING).command(&format!("{options} -- sh -c"));
-        command.arg(r#": > "$0"; exec sleep 600"#).arg(&sign);
-        _ = std::fs::remove_file(&sign);
-        let running = Running::start(command);
-        wait_until("the leader's command", || sign.exists());
-        running
+        command.arg(r#": > "$0"; exec sleep 600"#).arg(&marker);
+        let leader = Running::start(command);
+
+        wait_until("the leader's command", || marker.exists());
+        leader
     }
 
-    /// A process has led `name` as `owner`, and was killed. Its lease goes on.
+    /// Lets a process lead `name` as `owner`, and kills the process. The lease is not released.
     pub fn lead_and_crash(&self, name: &str, owner: &str) {
-        // No guard releases its lease.
+        // A leader without a command has no guard process, which would release the lease.
         drop(self.lead_without_command(name, owner));
     }
 
-    /// As [`lead`](Self::lead), by `serve`.
+    /// Like [`lead`](Self::lead), but starts `serve` instead of `run`.
     pub fn lead_without_command(&self, name: &str, owner: &str) -> Running {
         let serve = format!("--owner {owner} serve --name {name} --listen 127.0.0.1:0");
         let leader = Running::start(self.with_timing(TIMING).command(&serve));
@@ -214,21 +227,25 @@ impl Place {
         put(&Embedded::open(self.file()).unwrap(), item).await;
     }
 
-    /// The same for an item of texts.
+    /// Writes an item whose attributes are all strings.
     pub async fn put_texts(&self, item: &[(&str, &str)]) {
-        self.put(&item.iter().map(|(name, value)| (*name, text(value))).collect::<Vec<_>>()).await;
+        let item: Vec<_> = item.iter().map(|(name, value)| (*name, text(value))).collect();
+        self.put(&item).await;
     }
 
-    /// The state of a record. A lease that runs out stays `held`, however late the test asks.
+    /// The state that `status` reports for a record. An expired lease counts as `held`, so that the result does not
+    /// depend on how late the test asks.
     pub fn state(&self, name: &str) -> String {
-        self.run(&["status", name, "--json"]).json()["state"].as_str().unwrap().replace("expired", "held")
+        let status = self.run(&["status", name, "--json"]).json();
+        status["state"].as_str().unwrap().replace("expired", "held")
     }
 
-    /// No write succeeds until the result is dropped.
+    /// Locks the table's file, so that no write succeeds until the returned connection is dropped.
     pub fn block_table(&self) -> rusqlite::Connection {
         self.try_block_table(Duration::from_secs(30)).unwrap()
     }
 
+    /// Like [`block_table`](Self::block_table), but returns an error if a writer keeps the file locked for `time`.
     pub fn try_block_table(&self, time: Duration) -> rusqlite::Result<rusqlite::Connection> {
         let table = rusqlite::Connection::open(self.file())?;
         table.busy_timeout(time)?;
@@ -236,26 +253,37 @@ impl Place {
         Ok(table)
     }
 
-    /// Suspends a program between two writes. Within one, it would block the file for all.
+    /// Stops a process with `SIGSTOP` between two of its writes. A process that is stopped during a write would keep
+    /// the table's file locked for all other processes.
     pub fn suspend(&self, program: &Running) {
         wait_until("a moment without a write", || {
             program.signal(Signal::STOP);
-            wait_until("all threads", || thread_states(program.pid()).iter().all(|state| *state == 'T'));
-            let is_free = File::open(self.path().join("locks.db-wal")).unwrap().try_lock().is_ok();
-            let is_free = is_free && self.try_block_table(Duration::ZERO).is_ok();
-            if !is_free {
+            wait_until("the stop of all threads", || {
+                thread_states(program.pid()).iter().all(|state| *state == STOPPED)
+            });
+
+            let is_between_writes = self.is_table_unlocked();
+            if !is_between_writes {
                 program.signal(Signal::CONT);
             }
-            is_free
+            is_between_writes
         });
+    }
+
+    /// Whether both the file lock on the write-ahead log and SQLite's own write lock are free.
+    fn is_table_unlocked(&self) -> bool {
+        let is_log_unlocked = File::open(self.path().join("locks.db-wal")).unwrap().try_lock().is_ok();
+        is_log_unlocked && self.try_block_table(Duration::ZERO).is_ok()
     }
 
     /// Opens the folder to all users, and copies the program to `./program`.
     pub fn install(&self) {
-        // If this process wrote the copy, a child of another test could inherit it, and the kernel would not execute it.
+        // A shell makes the copy. If this process wrote the file, a child of another test could inherit the open
+        // descriptor, and the kernel refuses to execute a file that is open for writing.
         let mut copy = Command::new("sh");
         copy.args(["-c", r#"cp "$0" program && chmod 777 . program"#]).arg(&self.program);
-        assert!(copy.current_dir(self.path()).status().unwrap().success());
+        let status = copy.current_dir(self.path()).status().unwrap();
+        assert!(status.success(), "could not copy the program: {status}");
     }
 
     pub fn write(&self, file: &str, text: &str) {
@@ -264,21 +292,23 @@ impl Place {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Waits for a line with this text.
+    /// Waits until the file has a line that contains `text`, and returns the first such line.
     #[track_caller]
     pub fn wait_for_line(&self, file: &str, text: &str) -> String {
         wait_for(&format!("{text:?} in {file}"), || self.lines(file).into_iter().find(|line| line.contains(text)))
     }
 
-    /// No process writes to this file any more.
+    /// Checks that a process has written to the file, and that the file has stopped growing.
     #[track_caller]
     pub fn assert_quiet(&self, file: &str) {
-        let lines = self.lines(file).len();
+        let lines_before = self.lines(file).len();
+        assert!(lines_before > 0, "no process has written to {file}");
+
         std::thread::sleep(Duration::from_millis(200));
-        assert!(lines > 0 && self.lines(file).len() == lines, "{file} had {lines} lines");
+        assert_eq!(self.lines(file).len(), lines_before, "a process still writes to {file}");
     }
 
-    /// The lines of a file, without one that is not complete.
+    /// The complete lines of a file. A missing file has no lines.
     pub fn lines(&self, file: &str) -> Vec<String> {
         let text = std::fs::read_to_string(self.path().join(file)).unwrap_or_default();
         text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()

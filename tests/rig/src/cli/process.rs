@@ -1,4 +1,4 @@
-//! `dynamo-elector` as a process, and the processes below it.
+//! `dynamo-elector` as a process, and its descendants.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -6,17 +6,26 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The command, its child and a daemon in a session of its own. All ignore `SIGTERM`.
+/// A shell script of three processes: the shell, a child, and a daemon in a session of its own. All ignore `SIGTERM`.
 pub const TREE: &str = r#"trap "" TERM; setsid sleep 1000 & sleep 1000"#;
-/// For what happens soon on an idle machine.
+/// The bound of a wait for an event that happens soon on an idle host.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The state of a thread that a signal has stopped.
+pub(super) const STOPPED: char = 'T';
+/// The state of a thread that has exited, and whose parent has not yet waited for it.
+const ZOMBIE: char = 'Z';
 
 /// The absolute path of the program of this build.
 pub fn built_program() -> PathBuf {
     const VARIABLE: &str = "CARGO_BIN_EXE_dynamo-elector";
-    // Cargo sets the variable when it runs a test. A test program that is started by hand is in `deps/`, below the program.
-    let beside_tests = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("dynamo-elector");
-    let path = std::env::var_os(VARIABLE).map_or_else(beside_tests, PathBuf::from);
+
+    // Cargo sets the variable when it runs a test. Otherwise, the program is beside the test's folder `deps/`.
+    let path = match std::env::var_os(VARIABLE) {
+        Some(path) => PathBuf::from(path),
+        None => std::env::current_exe().unwrap().parent().unwrap().with_file_name("dynamo-elector"),
+    };
+
     assert!(path.exists(), "there is no program at {}: set {VARIABLE}", path.display());
     path
 }
@@ -28,18 +37,22 @@ pub fn program() -> Command {
 
 pub(super) fn program_at(path: &Path) -> Command {
     let mut command = Command::new(path);
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let settings = names.filter(|name| name.starts_with("DYNAMO_ELECTOR_") || name.starts_with("AWS_"));
-    // The gate sets this variable to run the same tests with the other guard.
-    let settings = settings.filter(|name| name != "DYNAMO_ELECTOR_PORTABLE_GUARD");
-    settings.for_each(|name| _ = command.env_remove(name));
+
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        let is_setting = name.starts_with("DYNAMO_ELECTOR_") || name.starts_with("AWS_");
+        // The gate sets `DYNAMO_ELECTOR_PORTABLE_GUARD` to run the same tests with the portable guard.
+        if is_setting && name != "DYNAMO_ELECTOR_PORTABLE_GUARD" {
+            command.env_remove(name);
+        }
+    }
+
     // The developer's home may have a folder `.aws`.
     command.env("HOME", "/nonexistent");
     command.env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
     command
 }
 
-/// A process that is killed with its test. The guard of `dynamo-elector` kills the rest.
+/// A process that is killed when this value is dropped. The guard of `dynamo-elector` then kills the descendants.
 #[derive(Debug)]
 pub struct Running(pub Child);
 
@@ -56,43 +69,49 @@ impl Running {
         kill_process(self.pid(), signal).unwrap();
     }
 
-    /// Sends a second signal, so late that the program does not take it for an echo of the first.
+    /// Sends a second signal, after a pause so long that the program does not treat it as a duplicate of the first.
     pub fn signal_again(&self, signal: Signal) {
         std::thread::sleep(Duration::from_millis(500));
         self.signal(signal);
     }
 
-    /// Waits for its end.
+    /// Waits until the process has exited.
+    #[track_caller]
     pub fn ended(&mut self) -> ExitStatus {
         wait_for("the end of the program", || self.0.try_wait().unwrap())
     }
 
-    /// Waits for its end, which no signal may have caused.
+    /// Waits until the process has exited, and returns its exit code. Fails the test if a signal killed the process.
+    #[track_caller]
     pub fn code(&mut self) -> i32 {
-        self.ended().code().unwrap()
+        let status = self.ended();
+        let Some(code) = status.code() else { panic!("the program has no exit code: {status}") };
+        code
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         _ = self.0.kill();
         _ = self.0.wait();
     }
 }
 
-/// Waits until `ask` returns a value.
+/// Calls `ask` until it returns a value, or fails the test after 30 s. `what` names the event in the failure's message.
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}: not in time");
-        // A question that starts a process must leave the processor to those that it waits for.
-        std::thread::sleep((3 * asked.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(300)));
+        assert!(start.elapsed() < PATIENCE, "still waiting for {what} after {PATIENCE:?}");
+
+        // `ask` may start a process. The pause grows with that cost, so that the processes under test get to run.
+        let pause = 3 * asked_at.elapsed();
+        std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(300)));
     }
 }
 
@@ -107,48 +126,66 @@ pub fn children(pid: Pid) -> Vec<Pid> {
     if cfg!(not(target_os = "linux")) {
         let listed = Command::new("pgrep").args(["-P", &pid.to_string()]).output().unwrap();
         let listed = String::from_utf8(listed.stdout).unwrap();
-        return listed.lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect();
+        return listed.lines().filter_map(parse_pid).collect();
     }
 
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let children = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
-    let children: Vec<String> = children.collect();
-    let pids = children.iter().flat_map(|pids| pids.split_whitespace());
-    pids.filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    let mut children = Vec::new();
+    for thread in thread_folders(pid) {
+        let listed = std::fs::read_to_string(thread.join("children")).unwrap_or_default();
+        children.extend(listed.split_whitespace().filter_map(parse_pid));
+    }
+    children
 }
 
+fn parse_pid(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok()?)
+}
+
+/// The folder in `/proc` of each thread of a process. There are no folders if the process is gone.
+fn thread_folders(pid: Pid) -> Vec<PathBuf> {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
+    threads.flatten().map(|thread| thread.path()).collect()
+}
+
+/// The children of a process, followed by the descendants of each child.
 pub fn descendants(pid: Pid) -> Vec<Pid> {
     let children = children(pid);
-    let below = children.iter().flat_map(|child| descendants(*child)).collect::<Vec<_>>();
-    children.into_iter().chain(below).collect()
+
+    let mut found = children.clone();
+    for child in children {
+        found.extend(descendants(child));
+    }
+    found
 }
 
-/// The guard, and the four processes that it guards.
+/// Waits until both `sleep` processes of [`TREE`] run, and returns all descendants of the program, including its guard.
+#[track_caller]
 pub fn tree_of(program: &Running) -> Vec<Pid> {
-    let mut tree = Vec::new();
-    wait_until("the processes", || {
-        tree = descendants(program.pid());
-        let names = tree.iter().map(|pid| std::fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())));
-        names.filter(|name| name.as_ref().is_ok_and(|name| name == "sleep\n")).count() == 2
-    });
-    tree
+    let is_sleep = |pid: Pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
+
+    wait_for("the processes of the command", || {
+        let tree = descendants(program.pid());
+        let sleeping = tree.iter().filter(|pid| is_sleep(**pid)).count();
+        (sleeping == 2).then_some(tree)
+    })
 }
 
-/// Calls `end`, and waits until these processes are dead.
+/// Calls `end`, and waits until all processes in `tree` are dead.
+#[track_caller]
 pub fn outlive(tree: &[Pid], end: impl FnOnce()) {
     end();
 
     let start = Instant::now();
     for pid in tree {
-        while thread_states(*pid).iter().any(|state| *state != 'Z') {
-            assert!(start.elapsed() < 2 * PATIENCE, "process {pid} lives on");
-            // Benchmarks measure this wait.
+        while thread_states(*pid).iter().any(|state| *state != ZOMBIE) {
+            assert!(start.elapsed() < 2 * PATIENCE, "process {pid} is still alive");
+            // The pause is short, because benchmarks measure this wait.
             std::thread::sleep(Duration::from_micros(200));
         }
     }
 }
 
-/// The letters that `ps` shows, such as `T` for a stopped thread. There are none if the process is gone.
+/// The state of each thread of a process, as the letter that `ps` shows. The list is empty if the process is gone.
 pub(super) fn thread_states(pid: Pid) -> Vec<char> {
     if cfg!(not(target_os = "linux")) {
         let listed = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output().unwrap();
@@ -156,8 +193,9 @@ pub(super) fn thread_states(pid: Pid) -> Vec<char> {
     }
 
     let mut states = Vec::new();
-    for thread in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-        let stat = std::fs::read(thread.path().join("stat")).unwrap_or_default();
+    for thread in thread_folders(pid) {
+        let stat = std::fs::read(thread.join("stat")).unwrap_or_default();
+        // The state follows the thread's name, which is in parentheses and may contain any byte.
         if let Some((_, after_name)) = String::from_utf8_lossy(&stat).rsplit_once(") ") {
             states.extend(after_name.chars().next());
         }
@@ -165,11 +203,13 @@ pub(super) fn thread_states(pid: Pid) -> Vec<char> {
     states
 }
 
+/// Waits until the program has started its guard, which is its first child.
+#[track_caller]
 pub fn guard_of(program: &Running) -> Pid {
     wait_for("the guard", || children(program.pid()).first().copied())
 }
 
-/// The words that run a program without root.
+/// The prefix of a command line that runs a program as a user other than root.
 pub fn without_root() -> &'static [&'static str] {
     if rustix::process::geteuid().is_root() {
         &["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]

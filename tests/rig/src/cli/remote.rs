@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 use aws_sdk_dynamodb::primitives::{DateTime, DateTimeFormat};
 use dynamo_elector::Embedded;
 
-use super::place::Place;
+use super::place::{Place, TIMING};
 use super::process::program;
 use crate::clock::wall_clock;
-use crate::server::{Request, Server};
+use crate::server::{Request, Response, Server};
 
-/// Adds to the wall clock of one process the seconds that the link `clock` names. The host's clock stays as it is.
+/// The C source of a library for `LD_PRELOAD` that shifts the wall clock of one process. The target of the symbolic
+/// link `clock` is the shift in seconds. The host's clock does not change.
 const STEPPED_CLOCK: &str = r#"
 #ifdef __linux__
 #define _GNU_SOURCE
@@ -29,7 +30,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 #endif
 "#;
 
-/// What becomes of a request.
+/// What the network does with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Delivered,
@@ -39,49 +40,38 @@ pub enum Fate {
 
 type Rule = Box<dyn FnMut(&Request) -> Fate + Send>;
 
-/// Like DynamoDB, it gives its time with each response.
+/// A server for the table of a place. Like DynamoDB, the server sends its time in the `date` header of each response.
 pub struct Remote {
     server: Server,
     rule: Arc<Mutex<Rule>>,
-    /// Its commands use the table directly, without faults.
+    /// The commands of this place use the table directly, without faults.
     pub place: Place,
 }
 
 impl Remote {
     pub fn start() -> Self {
         let place = Place::with_table();
-        place.write("clock.c", STEPPED_CLOCK);
-        let mut compiler = Command::new("cc");
-        let link = format!(r#"-DLINK="{}""#, place.path().join("clock").display());
-        compiler.args(["-shared", "-fPIC", &link, "-o", "clock.so", "clock.c"]).current_dir(place.path());
-        assert!(compiler.status().unwrap().success());
+        compile_stepped_clock(&place);
 
         let engine = Embedded::open(place.file()).unwrap();
         let rule = Arc::new(Mutex::<Rule>::new(Box::new(|_| Fate::Delivered)));
-        let shared = Arc::clone(&rule);
+        let shared_rule = Arc::clone(&rule);
         let server = Server::with_handler(move |request| {
-            let (fate, engine) = (shared.lock().unwrap()(&request), engine.clone());
-            async move {
-                if fate == Fate::RequestLost {
-                    return std::future::pending().await;
-                }
-                let response = request.dispatch(engine).await;
-                if fate == Fate::ResponseLost {
-                    return std::future::pending().await;
-                }
-                let now = DateTime::from_secs(DateTime::from(wall_clock()).secs());
-                response.with_header("date", &now.fmt(DateTimeFormat::HttpDate).unwrap())
-            }
+            let fate = shared_rule.lock().unwrap()(&request);
+            respond(request, fate, engine.clone())
         });
+
         Self { server, rule, place }
     }
 
+    /// Lets `rule` choose the fate of each further request.
     pub fn rule(&self, rule: impl FnMut(&Request) -> Fate + Send + 'static) {
         *self.rule.lock().unwrap() = Box::new(rule);
     }
 
-    /// The wall clock of all [commands](Self::command) is ahead by so many seconds from now on. It needs Linux.
+    /// Sets the wall clock of all [commands](Self::command) ahead of the host's by `seconds`. This works only on Linux.
     pub fn step_clock(&self, seconds: i64) {
+        // A rename replaces the link atomically.
         let next = self.place.path().join("clock.next");
         std::os::unix::fs::symlink(seconds.to_string(), &next).unwrap();
         std::fs::rename(next, self.place.path().join("clock")).unwrap();
@@ -90,10 +80,37 @@ impl Remote {
     /// The program in the folder of the place, with a lease of three seconds.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program();
-        command.args(["--endpoint-url", &self.server.url(), "--timing", "aggressive"]).args(arguments);
+        command.args(["--endpoint-url", &self.server.url(), "--timing", TIMING]).args(arguments);
         command.envs([("AWS_REGION", "eu-west-1"), ("AWS_ACCESS_KEY_ID", "x"), ("AWS_SECRET_ACCESS_KEY", "x")]);
         command.env("NO_PROXY", "127.0.0.1").env("LD_PRELOAD", self.place.path().join("clock.so"));
         command.current_dir(self.place.path());
         command
     }
+}
+
+/// Builds `clock.so` in the folder of the place.
+fn compile_stepped_clock(place: &Place) {
+    place.write("clock.c", STEPPED_CLOCK);
+    let define_link = format!(r#"-DLINK="{}""#, place.path().join("clock").display());
+
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", &define_link, "-o", "clock.so", "clock.c"]).current_dir(place.path());
+    let status = compiler.status().unwrap();
+    assert!(status.success(), "could not compile clock.c: {status}");
+}
+
+/// Serves a request. The future never finishes if the request or the response is lost.
+async fn respond(request: Request, fate: Fate, engine: Embedded) -> Response {
+    if fate == Fate::RequestLost {
+        return std::future::pending().await;
+    }
+
+    let response = request.dispatch(engine).await;
+    if fate == Fate::ResponseLost {
+        return std::future::pending().await;
+    }
+
+    let whole_seconds = DateTime::from(wall_clock()).secs();
+    let date = DateTime::from_secs(whole_seconds).fmt(DateTimeFormat::HttpDate).unwrap();
+    response.with_header("date", &date)
 }

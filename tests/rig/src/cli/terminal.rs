@@ -10,24 +10,30 @@ use super::done::Done;
 use super::place::Place;
 use super::process::{Running, wait_for};
 
-/// Starts a command on a terminal of the usual size. The file is its keyboard and its screen.
+/// Starts a command on a terminal of the usual size. Writing to the returned file types keys, and reading from the
+/// file returns the output on the screen.
 pub fn start_on_terminal(mut command: Command) -> (Running, File) {
     let terminal = openpty(&Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 }, None).unwrap();
-    let end = || terminal.slave.try_clone().unwrap();
-    command.env("TERM", "xterm").stdin(end()).stdout(end()).stderr(end());
-    // Processes of other tests may inherit the other end, so a read would not return when this one has ended.
+    let device = || terminal.slave.try_clone().unwrap();
+    command.env("TERM", "xterm").stdin(device()).stdout(device()).stderr(device());
+
+    // Reads must not block. Processes of other tests may inherit the device and keep it open after the command's exit.
     rustix::io::ioctl_fionbio(&terminal.master, true).unwrap();
+
     (Running::start(command), terminal.master.into())
 }
 
-/// Reads the screen until the process has ended.
+/// Reads the screen until the process has exited. The result has all output in `stdout`.
+#[track_caller]
 pub fn finish_on_terminal(mut process: Running, mut terminal: &File) -> Done {
     let mut screen = Vec::new();
-    let status = wait_for("the end", || {
+    let status = wait_for("the end of the program", || {
         let status = process.0.try_wait().unwrap();
+        // A terminal without further output returns an error.
         _ = terminal.read_to_end(&mut screen);
         status
     });
+
     Done { code: status.code().unwrap(), stdout: String::from_utf8_lossy(&screen).into(), stderr: String::new() }
 }
 
@@ -36,7 +42,8 @@ pub fn on_terminal(place: &Place, no_color: &str, arguments: &str, typed: &str) 
     let mut command = place.command(arguments);
     command.env("NO_COLOR", no_color);
     let (process, mut terminal) = start_on_terminal(command);
-    // It may have ended without a question.
+
+    // The command may have exited without asking a question.
     _ = writeln!(terminal, "{typed}");
     finish_on_terminal(process, &terminal)
 }

@@ -1,4 +1,4 @@
-//! The settings of a peer, and the variables that carry them to its process.
+//! The settings of a peer, and the environment variables that pass the settings to the peer's process.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,27 +9,28 @@ pub struct Settings {
     pub table: String,
     pub owner: String,
     pub lease: Duration,
-    /// Zero means no heartbeats in the background.
+    /// The heartbeat interval. With zero, the client sends no heartbeats in the background.
     pub heartbeat: Duration,
     /// The pause between two reads of a waiting acquisition. `None` for the client's default.
     pub poll: Option<Duration>,
-    /// `None` for the default of the client's SDK.
+    /// The timeout of one attempt of a request. `None` for the default of the client's SDK.
     pub attempt_timeout: Option<Duration>,
-    /// The pause between two checks of what the client holds.
+    /// The pause between two checks of which locks the client holds.
     pub check_interval: Duration,
 }
 
 impl Settings {
     pub const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-    /// Reads them in the peer's process.
+    /// Reads the variables that [`Self::export`] has set. The peer's process calls this function.
     pub fn from_env() -> Self {
         let text = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
         let millis = |name: &str| match text(name).parse() {
             Ok(number) => Duration::from_millis(number),
-            Err(error) => panic!("{name} is no number of milliseconds: {error}"),
+            Err(error) => panic!("{name} is not a number of milliseconds: {error}"),
         };
         let optional = |name: &str| std::env::var_os(name).map(|_| millis(name));
+
         Self {
             endpoint: text("PEER_ENDPOINT"),
             table: text("PEER_TABLE"),
@@ -44,15 +45,20 @@ impl Settings {
 
     pub fn export(&self, command: &mut Command) {
         command.env("PEER_ENDPOINT", &self.endpoint).env("PEER_TABLE", &self.table).env("PEER_OWNER", &self.owner);
+
         let times = [
             ("PEER_LEASE_MS", Some(self.lease)),
             ("PEER_HEARTBEAT_MS", Some(self.heartbeat)),
-            // The comparison and the interop tests each document one name.
+            // The peers of the comparison read the first of these two names, and the interop peers read the second.
             ("PEER_POLL_MS", self.poll),
             ("PEER_REFRESH_MS", self.poll),
             ("PEER_ATTEMPT_TIMEOUT_MS", self.attempt_timeout),
             ("PEER_CHECK_MS", Some(self.check_interval)),
         ];
-        command.envs(times.into_iter().filter_map(|(name, time)| Some((name, time?.as_millis().to_string()))));
+        for (name, time) in times {
+            if let Some(time) = time {
+                command.env(name, time.as_millis().to_string());
+            }
+        }
     }
 }

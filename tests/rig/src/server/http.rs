@@ -14,39 +14,48 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
-/// The certificate in PEM, and the server's side of TLS with it.
-static IDENTITY: LazyLock<(String, TlsAcceptor)> = LazyLock::new(|| {
+/// A self-signed certificate, and the server's side of TLS with that certificate.
+struct Identity {
+    certificate_pem: String,
+    acceptor: TlsAcceptor,
+}
+
+static IDENTITY: LazyLock<Identity> = LazyLock::new(|| {
     let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned(), "dynamodb.test".to_owned()]).unwrap();
+    let chain = vec![signed.cert.der().clone()];
     let key = PrivatePkcs8KeyDer::from(signed.signing_key.serialize_der()).into();
-    let builder =
-        ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-    let config = builder.unwrap().with_no_client_auth().with_single_cert(vec![signed.cert.der().clone()], key);
-    (signed.cert.pem(), TlsAcceptor::from(Arc::new(config.unwrap())))
+
+    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let config = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();
+
+    Identity { certificate_pem: signed.cert.pem(), acceptor: TlsAcceptor::from(Arc::new(config)) }
 });
 
-/// The self-signed certificate of all servers of this process, in PEM. It is valid only for `127.0.0.1` and `dynamodb.test`.
+/// The self-signed certificate of all servers of this process, in PEM. The certificate is valid only for `127.0.0.1`
+/// and `dynamodb.test`.
 pub fn certificate() -> &'static str {
-    &IDENTITY.0
+    &IDENTITY.certificate_pem
 }
 
 pub(super) fn tls() -> &'static TlsAcceptor {
-    &IDENTITY.1
+    &IDENTITY.acceptor
 }
 
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// With the query.
+    /// The path, including the query string.
     pub path: String,
     pub body: Vec<u8>,
-    /// The body as it arrived. `Null` if it is not JSON.
+    /// The parsed body as it arrived, even if a handler changes `body`. `Null` if the body is not JSON.
     pub json: Value,
     headers: Vec<(String, String)>,
-    /// The number of bytes, with the head.
+    /// The number of bytes in the head and the body together.
     pub(super) size: usize,
 }
 
 impl Request {
-    /// `None` at the end of the connection.
+    /// Reads the next request. Returns `None` if the client has closed the connection.
     pub(super) async fn read(from: &mut (impl AsyncBufRead + Unpin + Send)) -> io::Result<Option<Self>> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
@@ -54,23 +63,30 @@ impl Request {
                 return Ok(None);
             }
         }
+
         let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
         let headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
         let headers = headers.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect();
         let mut request = Self { path, body: Vec::new(), json: Value::Null, headers, size: head.len() };
+
         assert_eq!(request.header("transfer-encoding"), None, "this server needs the length of a request");
-        let length = request.header("content-length").map_or(Ok(0), str::parse).map_err(io::Error::other)?;
+        let length = match request.header("content-length") {
+            Some(length) => length.parse().map_err(io::Error::other)?,
+            None => 0,
+        };
         request.body.resize(length, 0);
         request.size += from.read_exact(&mut request.body).await?;
         request.json = serde_json::from_slice(&request.body).unwrap_or_default();
+
         Ok(Some(request))
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+        let (_, value) = self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
+        Some(value)
     }
 
-    /// For example `UpdateItem`. `None` if the request is for another service than DynamoDB.
+    /// The operation's name, such as `UpdateItem`. `None` if the request is for a service other than DynamoDB.
     pub fn operation(&self) -> Option<&str> {
         self.header("x-amz-target")?.rsplit('.').next()
     }
@@ -86,8 +102,9 @@ impl Request {
 pub struct Response {
     pub status: u16,
     pub body: Vec<u8>,
-    /// Each with its line break.
+    /// The header lines, each with its line break.
     headers: String,
+    /// The bytes that the server sends in place of the status, the headers and the body.
     pub(super) raw: Option<BoxStream<'static, Vec<u8>>>,
 }
 
@@ -96,8 +113,8 @@ impl Response {
         Self { status, body: body.into(), headers: String::new(), raw: None }
     }
 
-    /// Sends these bytes in place of a response, and then closes the connection. Each piece is taken from the stream
-    /// when the one before it has been sent.
+    /// Sends these bytes in place of a response, and then closes the connection. The server takes the next piece
+    /// from the stream only after sending the previous piece.
     pub fn raw(pieces: impl Stream<Item = Vec<u8>> + Send + 'static) -> Self {
         Self { raw: Some(pieces.boxed()), ..Self::new(0, []) }
     }

@@ -9,17 +9,17 @@ use serde_json::Value;
 pub struct Call {
     pub client: usize,
     pub operation: String,
-    /// The item's partition key. It is empty for operations on a table.
+    /// The item's partition key, or an empty string for an operation on a table.
     pub key: String,
-    /// When the whole request had arrived, before any delay. On one host this is also when it was sent.
+    /// When the whole request had arrived, before any delay. On one host this is also when the client sent the request.
     pub arrived: u64,
-    /// When the engine had served it.
+    /// When the engine had served the request.
     pub served: Option<u64>,
-    /// When the response was sent. `None` if it was lost.
+    /// When the response was sent. `None` if the request or the response was lost.
     pub answered: Option<u64>,
-    /// Whether it changed the record.
+    /// Whether the request changed the record.
     pub applied: bool,
-    /// Capacity units, if the request asks for them.
+    /// The consumed capacity units. The engine reports them only if the request asks for them.
     pub units: f64,
 }
 
@@ -29,7 +29,7 @@ impl Call {
     }
 }
 
-/// Shared by all ports of a server. Nothing is removed from it.
+/// The requests to all ports of a store. The log only grows.
 #[derive(Clone, Default)]
 pub struct Log {
     calls: Arc<Mutex<Vec<Call>>>,
@@ -42,27 +42,23 @@ impl Log {
 
     /// Adds a request and returns its index.
     pub fn arrived(&self, client: usize, operation: &str, body: &Value, at: u64) -> usize {
-        let key = body["Key"]["key"]["S"].as_str().or(body["Item"]["key"]["S"].as_str());
-        // For a transaction, the key of its first item.
-        let key = key.or_else(|| {
-            let first = body["TransactItems"][0].as_object()?.values().next()?;
-            first["Key"]["key"]["S"].as_str().or(first["Item"]["key"]["S"].as_str())
-        });
         let call = Call {
             client,
             operation: operation.into(),
-            key: key.unwrap_or_default().into(),
+            key: partition_key(body).unwrap_or_default().into(),
             arrived: at,
             served: None,
             answered: None,
             applied: false,
             units: 0.0,
         };
+
         let mut calls = self.lock();
         calls.push(call);
         calls.len() - 1
     }
 
+    /// Records the engine's response to the request with the index `call`.
     pub fn served(&self, call: usize, status: u16, response: &[u8], at: u64) {
         let mut calls = self.lock();
         let call = &mut calls[call];
@@ -93,15 +89,35 @@ impl Log {
     }
 }
 
-/// The capacity units that the engine reports. The response to a refused write has none: it counts as one unit, which
-/// DynamoDB charges for records below 1 KB.
+/// The partition key of the item that a request addresses. For a transaction, this is the key of the first item.
+fn partition_key(body: &Value) -> Option<&str> {
+    if let Some(key) = item_key(body) {
+        return Some(key);
+    }
+
+    let first_action = body["TransactItems"][0].as_object()?.values().next()?;
+    item_key(first_action)
+}
+
+/// The partition key in an action on one item. A put has the key in `Item`, and all other actions have it in `Key`.
+fn item_key(action: &Value) -> Option<&str> {
+    action["Key"]["key"]["S"].as_str().or(action["Item"]["key"]["S"].as_str())
+}
+
+/// The capacity units that the engine reports. The response to a refused write reports none, so a refused write counts
+/// as one unit, which DynamoDB charges for records below 1 KB.
 fn units(call: &Call, status: u16, response: &[u8]) -> f64 {
     let response: Value = serde_json::from_slice(response).unwrap_or(Value::Null);
-    let is_refusal = response["__type"].as_str().is_some_and(|name| name.contains("ConditionalCheckFailed"));
-    match (&response["ConsumedCapacity"], status) {
-        (Value::Array(tables), _) => tables.iter().filter_map(|table| table["CapacityUnits"].as_f64()).sum(),
-        (table, 200) => table["CapacityUnits"].as_f64().unwrap_or_default(),
-        _ if is_refusal && call.is_write() => 1.0,
-        _ => 0.0,
+    let consumed = &response["ConsumedCapacity"];
+
+    // A transaction reports the units of each table.
+    if let Value::Array(tables) = consumed {
+        return tables.iter().filter_map(|table| table["CapacityUnits"].as_f64()).sum();
     }
+    if status == 200 {
+        return consumed["CapacityUnits"].as_f64().unwrap_or_default();
+    }
+
+    let is_refusal = response["__type"].as_str().is_some_and(|name| name.contains("ConditionalCheckFailed"));
+    if is_refusal && call.is_write() { 1.0 } else { 0.0 }
 }

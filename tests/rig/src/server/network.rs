@@ -1,4 +1,4 @@
-//! The way between the clients of one port and the store: its latency and its faults.
+//! The network between the clients of one port and the store, with its latency and its faults.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,28 +19,30 @@ use crate::clock::now;
 
 /// The first byte that a client of TLS sends.
 const TLS_HANDSHAKE: u8 = 22;
-/// Some tests open hundreds of connections at once.
+/// The length of the listener's queue. Some tests open hundreds of connections at once.
 pub(super) const BACKLOG: u32 = 1_024;
-/// A trickle is this many bytes, and then this pause.
-const TRICKLE: (usize, Duration) = (100, Duration::from_millis(10));
+/// While the network trickles, it moves this many bytes at a time, and then waits for [`TRICKLE_PAUSE`].
+const TRICKLE_BYTES: usize = 100;
+const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The latency of a network without faults. By default there is none.
+/// The latency of a network without faults. The default is no latency.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Distance {
-    /// Requests and responses each take half of it.
+    /// Requests and responses each take half of this time.
     pub round_trip: Duration,
-    /// Whether a new connection takes one round trip for the handshake of TCP, and another one for that of TLS.
+    /// Whether a new connection takes one round trip for the TCP handshake, and another for the TLS handshake.
     pub delays_handshakes: bool,
 }
 
-/// By default there are none. The connection of a lost message stays open, as behind a firewall that drops packets.
+/// The faults of one port. The default is no faults. The connection of a lost message stays open, as behind a firewall
+/// that drops packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Faults {
     /// The share of requests that are lost: never applied, never answered.
     pub request_loss: f64,
     /// The share of responses that are lost: the request is applied, but never answered.
     pub response_loss: f64,
-    /// Loses all requests and responses. Connections are still accepted.
+    /// Whether all requests and responses are lost. Connections are still accepted.
     pub cut: bool,
     /// Connections that were opened before this time of [`now`] lose all requests and responses.
     pub dead_before: u64,
@@ -52,14 +54,14 @@ pub struct Faults {
     pub new_connections: NewConnections,
     pub request_delay: Duration,
     pub response_delay: Duration,
-    /// Requests and responses move by 100 bytes in 10 ms.
+    /// Whether requests and responses move at only 100 bytes per 10 ms.
     pub trickles: bool,
 }
 
 /// The error that a failing connection gives to each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Errors {
-    /// `u64::MAX` makes all connections fail.
+    /// Connections that were opened before this time of [`now`] fail. `u64::MAX` makes all connections fail.
     pub opened_before: u64,
     pub status: u16,
     pub code: &'static str,
@@ -70,15 +72,16 @@ pub struct Errors {
 pub enum Resets {
     #[default]
     Never,
-    /// Open ones at once, and new ones as soon as they are opened.
+    /// Open connections are reset immediately, and new connections as soon as they are opened.
     AtOnce,
-    /// Each at a random moment within this time.
+    /// Each connection is reset at a random moment within this time.
     Within(Duration),
-    /// At each request: half of them before it is applied, the others in place of its response.
+    /// Each request resets its connection: half of the requests before they are applied, and the others afterwards.
     InRequests,
-    /// Those that were opened before this time of [`now`], at once.
+    /// Connections that were opened before this time of [`now`] are reset immediately.
     OpenedBefore(u64),
-    /// Those that were opened before this time of [`now`], at their next request, as by a NAT that has forgotten them.
+    /// Connections that were opened before this time of [`now`] are reset at their next request, as by a NAT gateway
+    /// that has dropped them from its table.
     OnUseIfOpenedBefore(u64),
 }
 
@@ -89,7 +92,7 @@ pub enum NewConnections {
     Work,
     /// The port does not listen.
     AreRefused,
-    /// They are accepted and never get a byte, so a handshake of TLS does not end.
+    /// The server accepts the connection and never sends a byte, so a TLS handshake does not finish.
     Hang,
 }
 
@@ -119,6 +122,7 @@ enum End {
 }
 
 impl Faults {
+    /// Whether a connection that was opened at this time loses all requests and responses.
     fn silences(&self, opened: u64) -> bool {
         self.cut || opened < self.dead_before
     }
@@ -130,6 +134,23 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
+}
+
+/// Binds the address of a listener that has just been closed.
+async fn bind_again(address: SocketAddr) -> TcpSocket {
+    loop {
+        match bind(address) {
+            Ok(socket) => return socket,
+            // A process that another test is just starting has a copy of the listener until its `exec`.
+            Err(_) => sleep(Duration::from_millis(1)).await,
+        }
+    }
+}
+
+/// Keeps a connection open without responding, until the client closes the connection.
+async fn discard_input(stream: &mut (impl AsyncRead + Unpin + Send)) -> io::Result<()> {
+    tokio::io::copy(stream, &mut tokio::io::sink()).await?;
+    Ok(())
 }
 
 impl Network {
@@ -166,13 +187,7 @@ impl Network {
             }
 
             drop(listener);
-            let socket = loop {
-                match bind(address) {
-                    Ok(socket) => break socket,
-                    // A process that another test is just starting has a copy of the listener until its `exec`.
-                    Err(_) => sleep(Duration::from_millis(1)).await,
-                }
-            };
+            let socket = bind_again(address).await;
 
             changes.wait_for(|faults| !refuses(faults)).await.unwrap();
             listener = socket.listen(BACKLOG).unwrap();
@@ -181,18 +196,22 @@ impl Network {
 
     async fn accept(self: &Arc<Self>, listener: &TcpListener) {
         loop {
-            // A client may disconnect before it is accepted.
+            // A client may disconnect before its connection is accepted.
             let Ok((mut stream, _)) = listener.accept().await else { continue };
             self.accepted_connections.fetch_add(1, Ordering::Relaxed);
             self.open_connections.fetch_add(1, Ordering::Relaxed);
-            let (network, opened) = (Arc::clone(self), now());
+
+            let network = Arc::clone(self);
+            let opened = now();
             tokio::spawn(async move {
                 let end = tokio::select! { biased;
                     end = network.interruption(opened) => end,
                     // A client may disconnect at any time.
                     end = network.connect(&mut stream, opened) => end.unwrap_or(End::Close),
                 };
+
                 if end == End::Reset {
+                    // Closing a socket whose linger time is zero sends a reset.
                     let _ = stream.set_zero_linger();
                 }
                 network.open_connections.fetch_sub(1, Ordering::Relaxed);
@@ -200,13 +219,16 @@ impl Network {
         }
     }
 
-    /// Returns when a fault ends the connection, whatever that is doing.
+    /// Waits until a fault ends the connection, whether the connection is idle or has a request in flight.
     async fn interruption(&self, opened: u64) -> End {
         let mut changes = self.faults.subscribe();
         loop {
             let faults = *changes.borrow_and_update();
+            if opened < faults.closed_before {
+                return End::Close;
+            }
+
             match faults.resets {
-                _ if opened < faults.closed_before => return End::Close,
                 Resets::AtOnce => return End::Reset,
                 Resets::OpenedBefore(time) if opened < time => return End::Reset,
                 Resets::Within(time) => tokio::select! {
@@ -220,24 +242,28 @@ impl Network {
         }
     }
 
+    /// Serves a new connection with HTTP or HTTPS, depending on the client's first byte.
     async fn connect(self: &Arc<Self>, stream: &mut TcpStream, opened: u64) -> io::Result<End> {
         if self.faults().new_connections == NewConnections::Hang {
-            tokio::io::copy(stream, &mut tokio::io::sink()).await?;
+            discard_input(stream).await?;
             return Ok(End::Close);
         }
 
         stream.set_nodelay(true)?;
-        self.handshake().await;
-        let mut first = [0];
-        stream.peek(&mut first).await?;
-        if first != [TLS_HANDSHAKE] {
+        self.delay_handshake().await;
+
+        let mut first_byte = [0];
+        stream.peek(&mut first_byte).await?;
+        if first_byte != [TLS_HANDSHAKE] {
             return self.serve(stream, opened).await;
         }
-        self.handshake().await;
-        self.serve(tls().accept(stream).await?, opened).await
+
+        self.delay_handshake().await;
+        let encrypted = tls().accept(stream).await?;
+        self.serve(encrypted, opened).await
     }
 
-    async fn handshake(&self) {
+    async fn delay_handshake(&self) {
         if self.distance.delays_handshakes {
             sleep(self.distance.round_trip).await;
         }
@@ -250,15 +276,17 @@ impl Network {
     ) -> io::Result<End> {
         let mut stream = BufReader::new(stream);
         while let Some(request) = Request::read(&mut stream).await? {
-            // In a task of its own: a request that was sent is applied, even if its connection ends meanwhile.
-            let mut response = match tokio::spawn(Arc::clone(self).deliver(request, opened)).await? {
+            // The delivery has its own task, so that a sent request is applied even if its connection ends meanwhile.
+            let delivery = tokio::spawn(Arc::clone(self).deliver(request, opened));
+            let mut response = match delivery.await? {
                 Ok(response) => response,
                 Err(Failure::Reset) => return Ok(End::Reset),
                 Err(Failure::Lost) => {
-                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+                    discard_input(&mut stream).await?;
                     break;
                 }
             };
+
             if let Some(mut pieces) = response.raw.take() {
                 while let Some(piece) = pieces.next().await {
                     self.send(&mut stream, &piece).await?;
@@ -275,18 +303,21 @@ impl Network {
             to.write_all(bytes).await?;
             return to.flush().await;
         }
-        for piece in bytes.chunks(TRICKLE.0) {
+
+        for piece in bytes.chunks(TRICKLE_BYTES) {
             to.write_all(piece).await?;
             to.flush().await?;
-            sleep(TRICKLE.1).await;
+            sleep(TRICKLE_PAUSE).await;
         }
         Ok(())
     }
 
-    /// Takes a request to the handler, and its response back.
+    /// Carries a request to the handler and the response back, and applies the faults in both directions.
     async fn deliver(self: Arc<Self>, request: Request, opened: u64) -> Result<Response, Failure> {
         let one_way = self.distance.round_trip / 2;
         let call = self.log.arrived(self.client, request.operation().unwrap_or_default(), &request.json, now());
+
+        // The request travels to the store.
         let faults = self.faults();
         if faults.silences(opened) || fastrand::f64() < faults.request_loss {
             return Err(Failure::Lost);
@@ -297,8 +328,12 @@ impl Network {
         if matches!(faults.resets, Resets::OnUseIfOpenedBefore(time) if opened < time) {
             return Err(Failure::Reset);
         }
-        let pieces = if faults.trickles { u32::try_from(request.size / TRICKLE.0).unwrap() } else { 0 };
-        sleep(one_way + faults.request_delay + TRICKLE.1 * pieces).await;
+        let mut delay = one_way + faults.request_delay;
+        if faults.trickles {
+            delay += TRICKLE_PAUSE * u32::try_from(request.size / TRICKLE_BYTES).unwrap();
+        }
+        sleep(delay).await;
+
         let response = match faults.errors {
             Some(Errors { opened_before, status, code }) if opened < opened_before => {
                 Response::new(status, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}"}}"#))
@@ -307,6 +342,7 @@ impl Network {
         };
         self.log.served(call, response.status, &response.body, now());
 
+        // The response travels back. The test may have changed the faults meanwhile.
         let faults = self.faults();
         if faults.silences(opened) || fastrand::f64() < faults.response_loss {
             return Err(Failure::Lost);
@@ -318,6 +354,7 @@ impl Network {
         if self.faults().silences(opened) {
             return Err(Failure::Lost);
         }
+
         self.log.answered(call, now());
         Ok(response)
     }

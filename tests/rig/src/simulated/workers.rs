@@ -11,6 +11,9 @@ use super::caller::Caller;
 use super::fixture::{TestClient, lock_user, table};
 use super::support::{sleep, slow};
 
+/// The bound of [`loops`] in milliseconds, which is ten hours of simulated time.
+const LONGEST_RUN: u64 = 36_000_000;
+
 /// Builds `count` clients of one table. Each of their requests takes `round_trip` milliseconds.
 #[track_caller]
 pub fn clients(count: u64, round_trip: u64) -> impl Future<Output = Vec<TestClient>> {
@@ -80,7 +83,7 @@ pub fn loops(
                 caller.expect(lock.release().await, "release the lock");
             }
         };
-        caller.within(36_000_000, join_all((0..workers).map(work))).await;
+        caller.within(LONGEST_RUN, join_all((0..workers).map(work))).await;
 
         (turns.take(), start.elapsed())
     }

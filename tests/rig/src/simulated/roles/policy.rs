@@ -221,9 +221,10 @@ fn like(pattern: &str, key: &str) -> bool {
     match rest.next() {
         None => key.is_empty(),
         Some('*') => (0..=key.len()).filter(|at| key.is_char_boundary(*at)).any(|at| like(rest.as_str(), &key[at..])),
-        Some(one) => {
+        Some(expected) => {
             let mut chars = key.chars();
-            chars.next().is_some_and(|first| one == '?' || one == first) && like(rest.as_str(), chars.as_str())
+            chars.next().is_some_and(|first| expected == '?' || expected == first)
+                && like(rest.as_str(), chars.as_str())
         }
     }
 }
