@@ -1,8 +1,8 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
-//! Each test uses the program and lists what it finds. The lists in `cli/tests/data/released` are what these tests found in
-//! 1c65297, 894a76c, c69a586, 98569609, c46856da, 09ba20ff, e08993ad and db7533ab. A new release adds its lists from
-//! `target/tmp`, without the lines that depend on timing.
+//! Each test uses the program and lists what it finds, one fact per line. The lists in `cli/tests/data/released` are the
+//! facts that these tests found in the [`RELEASES`]. A new release adds its lists from `target/tmp`, without the lines
+//! that depend on timing.
 
 mod clients;
 mod cron;
@@ -12,114 +12,183 @@ mod shards;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use dynamo_elector_rig::checks::assert_lacks;
 use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-#[derive(Default)]
-struct Found(BTreeSet<String>);
+/// The releases that have the command line, the oldest first. Each has a table in `tests/data/released`.
+const RELEASES: &[&str] =
+    &["1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab"];
 
-impl Found {
-    /// Adds the path of each field, and the type of each value but `null`.
-    fn json(&mut self, path: &str, value: &Value) {
-        let kind = match value {
-            Value::Object(fields) => {
-                return fields.iter().for_each(|(name, value)| self.json(&format!("{path}.{name}"), value));
-            }
-            Value::Array(values) => return values.iter().for_each(|value| self.json(&format!("{path}[]"), value)),
-            Value::Null => "",
-            Value::Bool(_) => " boolean",
-            Value::Number(_) => " number",
-            Value::String(_) => " text",
-        };
-        self.0.insert(format!("{path}{kind}"));
+/// The release `first` and all later releases.
+fn releases_since(first: &str) -> &'static [&'static str] {
+    let position = RELEASES.iter().position(|release| *release == first).unwrap();
+    &RELEASES[position..]
+}
+
+/// The facts that a test has found about the program of this build.
+#[derive(Default)]
+struct Facts(BTreeSet<String>);
+
+impl Facts {
+    fn add(&mut self, fact: String) {
+        self.0.insert(fact);
     }
 
-    fn command(&mut self, folder: &Path, line: &str) {
-        let output = command(folder, line).output().unwrap();
-        self.0.insert(format!("{line}: {}", output.status));
-        for text in [&output.stdout, &output.stderr] {
-            let values = serde_json::Deserializer::from_slice(text).into_iter().map_while(Result::ok);
-            values.for_each(|value| self.json(&format!("{line}: "), &value));
+    /// Adds the path of each field, and the type of each value but `null`.
+    fn add_json(&mut self, path: &str, value: &Value) {
+        match value {
+            Value::Object(fields) => {
+                for (name, field) in fields {
+                    self.add_json(&format!("{path}.{name}"), field);
+                }
+            }
+            Value::Array(elements) => {
+                for element in elements {
+                    self.add_json(&format!("{path}[]"), element);
+                }
+            }
+            Value::Null => self.add(path.to_owned()),
+            Value::Bool(_) => self.add(format!("{path} boolean")),
+            Value::Number(_) => self.add(format!("{path} number")),
+            Value::String(_) => self.add(format!("{path} text")),
         }
     }
 
-    fn request(&mut self, server: &Server, request: &str) {
+    /// Runs a command. Adds its exit status, and the fields of the JSON documents that it prints.
+    fn add_command(&mut self, folder: &Path, line: &str) {
+        let output = command(folder, line).output().unwrap();
+
+        self.add(format!("{line}: {}", output.status));
+        for stream in [&output.stdout, &output.stderr] {
+            for document in serde_json::Deserializer::from_slice(stream).into_iter().map_while(Result::ok) {
+                self.add_json(&format!("{line}: "), &document);
+            }
+        }
+    }
+
+    /// Sends a request. Adds the status of the response, and its fields if the body is JSON.
+    fn add_request(&mut self, server: &Server, request: &str) {
         let response = server.send(request, "").unwrap();
-        self.0.insert(format!("{request}: {}", response.status));
-        if let Ok(value) = serde_json::from_str(&response.body) {
-            self.json(&format!("{request}: "), &value);
+
+        self.add(format!("{request}: {}", response.status));
+        if let Ok(document) = serde_json::from_str(&response.body) {
+            self.add_json(&format!("{request}: "), &document);
+        }
+    }
+
+    /// Sends a `GET` request for each of the paths, which are separated by blanks.
+    fn add_get_requests(&mut self, server: &Server, paths: &str) {
+        for path in paths.split(' ') {
+            self.add_request(server, &format!("GET {path}"));
         }
     }
 
     /// Adds each metric with its type.
-    fn metrics(&mut self, server: &Server) {
+    fn add_metrics(&mut self, server: &Server) {
         let metrics = server.get("/metrics").body;
-        self.0.extend(metrics.lines().filter_map(|line| Some(format!("metric {}", line.strip_prefix("# TYPE ")?))));
+        for name_and_type in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+            self.add(format!("metric {name_and_type}"));
+        }
     }
 
-    /// Waits for `sh variables NAME`, and adds the variables that it has got from the program.
-    fn variables(&mut self, folder: &Path, name: &str) -> BTreeMap<String, String> {
-        let text = wait_for(name, || std::fs::read_to_string(folder.join(format!("{name}.env"))).ok());
-        let ours = text.lines().filter(|line| line.starts_with("ELECTION_") || line.starts_with("JOB_"));
-        let ours = ours.filter_map(|line| line.split_once('=')).map(|(name, value)| (name.into(), value.into()));
-        let ours: BTreeMap<String, String> = ours.collect();
-        self.0.extend(ours.keys().map(|variable| format!("variable of {name}: {variable}")));
-        ours
+    /// Waits until the program has run the script `sh variables NAME`. Adds the names of the variables that the program
+    /// has set for the script, and returns the variables.
+    fn add_variables(&mut self, folder: &Path, name: &str) -> BTreeMap<String, String> {
+        let environment = wait_for(name, || std::fs::read_to_string(folder.join(format!("{name}.env"))).ok());
+
+        let mut variables = BTreeMap::new();
+        for (variable, value) in environment.lines().filter_map(|line| line.split_once('=')) {
+            if variable.starts_with("ELECTION_") || variable.starts_with("JOB_") {
+                self.add(format!("variable of {name}: {variable}"));
+                variables.insert(variable.to_owned(), value.to_owned());
+            }
+        }
+        variables
     }
 
-    /// Adds the flags of a command and of those below it, with their variables, defaults and values.
-    fn help(&mut self, words: &str) {
-        let output = program().args(words.split_whitespace()).arg("-h").output().unwrap();
+    /// Adds the flags in the help of a command and of its subcommands. `verbs` is empty or ends with a blank.
+    fn add_help(&mut self, verbs: &str) {
+        let output = program().args(verbs.split_whitespace()).arg("-h").output().unwrap();
         let help = String::from_utf8(output.stdout).unwrap();
-        // A line that is indented further continues the one before.
+        // A line that is indented further continues the previous line.
         let help = help.replace("\n        ", " ");
+
         let mut section = "";
         for line in help.lines() {
             let entry: Vec<&str> = line.split_whitespace().collect();
             match entry[..] {
                 _ if !line.starts_with(' ') => section = line,
                 [] | ["help", ..] => {}
-                [name, ..] if section.starts_with("Commands") => {
-                    self.0.insert(format!("{words}{name}"));
-                    self.help(&format!("{words}{name} "));
+                [subcommand, ..] if section.starts_with("Commands") => {
+                    self.add(format!("{verbs}{subcommand}"));
+                    self.add_help(&format!("{verbs}{subcommand} "));
                 }
-                _ => self.flag(words, &entry),
+                _ => self.add_flag(verbs, &entry),
             }
         }
     }
 
-    fn flag(&mut self, words: &str, entry: &[&str]) {
-        let flags = entry.iter().take_while(|word| word.starts_with('-')).map(|flag| flag.trim_end_matches([',', '.']));
-        let mut facts: Vec<String> = flags.map(str::to_owned).collect();
-        let name = facts.last().map_or("ARGUMENT", String::as_str).to_owned();
-        let text = entry.join(" ");
-        for (kind, values) in text.split('[').skip(1).filter_map(|note| note.split([']', '=']).next()?.split_once(": "))
-        {
-            facts.extend(values.split(", ").map(|value| format!("{name} {kind}: {value}")));
+    /// Adds the spellings of a flag, and its variable, default and possible values. `entry` has the words of its help.
+    fn add_flag(&mut self, verbs: &str, entry: &[&str]) {
+        // The notes are listed under the long spelling, which comes last.
+        let mut name = "ARGUMENT";
+        for spelling in entry.iter().take_while(|word| word.starts_with('-')) {
+            name = spelling.trim_end_matches([',', '.']);
+            self.add(format!("{verbs}{name}"));
         }
-        self.0.extend(facts.iter().map(|fact| format!("{words}{fact}")));
+
+        // A note looks like `[env: NAME=]` or `[possible values: go, java]`.
+        for after_bracket in entry.join(" ").split('[').skip(1) {
+            let note = after_bracket.split([']', '=']).next().unwrap();
+            let Some((kind, values)) = note.split_once(": ") else { continue };
+            for value in values.split(", ") {
+                self.add(format!("{verbs}{name} {kind}: {value}"));
+            }
+        }
     }
 
+    /// Checks that the test has found each fact of a released list. Also saves today's list for the next release.
+    #[track_caller]
     fn assert_has_released(&self, list: &str) {
-        // Global flags stand once.
-        let repeats = |line: &str| line.find(" -").is_some_and(|at| self.0.contains(&line[at + 1..]));
-        let today: String = self.0.iter().filter(|line| !repeats(line)).map(|line| line.clone() + "\n").collect();
-        std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join(list), today).unwrap();
-        let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released").join(list);
-        let released = std::fs::read_to_string(released).unwrap();
-        // A field that was `null` may have any value.
-        let is_in = |line: &str, found: &String| {
-            found.strip_prefix(line).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
-        };
-        let missing: Vec<_> = released.lines().filter(|line| !self.0.iter().any(|found| is_in(line, found))).collect();
-        assert!(!released.is_empty() && missing.is_empty(), "released, and now gone or changed: {missing:#?}");
+        self.save(list);
+
+        let released = std::fs::read_to_string(released_data().join(list)).unwrap();
+        assert!(!released.is_empty(), "the released list {list} is empty");
+        let missing: Vec<&str> = released.lines().filter(|fact| !self.has(fact)).collect();
+        assert!(missing.is_empty(), "released in {list}, and now gone or changed: {missing:#?}");
+    }
+
+    /// A field that was `null` in the release may have any value, so a fact may continue with a type, field or element.
+    fn has(&self, released: &str) -> bool {
+        let mut continuations = self.0.iter().filter_map(|fact| fact.strip_prefix(released));
+        continuations.any(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
+    }
+
+    /// Writes the facts to `target/tmp`. A global flag is listed once, and not again for each verb.
+    fn save(&self, list: &str) {
+        let mut text = String::new();
+        for fact in &self.0 {
+            let repeats_global_flag = fact.find(" -").is_some_and(|blank| self.0.contains(&fact[blank + 1..]));
+            if !repeats_global_flag {
+                text.push_str(fact);
+                text.push('\n');
+            }
+        }
+        std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join(list), text).unwrap();
     }
 }
 
+/// The folder with the released lists and crontabs.
+fn released_data() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released")
+}
+
+/// The program with JSON output, on the table in `folder`.
 fn command(folder: &Path, line: &str) -> Command {
     let mut command = program();
     command.current_dir(folder).env("DYNAMO_ELECTOR_EMBEDDED", "locks.db").env("DYNAMO_ELECTOR_JSON", "true");
@@ -127,7 +196,13 @@ fn command(folder: &Path, line: &str) -> Command {
     command
 }
 
-/// A folder with the table of a release, and with the script `variables`.
+/// Runs a command, and returns the JSON document that it prints.
+fn json_output(folder: &Path, line: &str) -> Value {
+    let output = command(folder, line).output().unwrap();
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}, {output:?}"))
+}
+
+/// A folder with the table of a release, and with the script `variables`, which saves its environment.
 fn stored_table(release: &str) -> Place {
     let place = Place::new();
     let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/data/released/{release}.db"));
@@ -136,50 +211,55 @@ fn stored_table(release: &str) -> Place {
     place
 }
 
-/// A leader and the holder of a lock. Those in the stored tables are dead, so `list` shows them as no leaders.
-fn living_holders(place: &Place) -> [Running; 2] {
-    let start = |line: &str, name: &str| {
+/// Starts a leader and the holder of a lock. The holders in the stored tables are dead, so without these processes `list`
+/// would show no leader.
+fn start_living_holders(place: &Place) -> [Running; 2] {
+    let start_holder = |line: &str, name: &str| {
         let mut holder = command(place.path(), line);
         holder.stderr(Stdio::null());
         let holder = Running::start(holder);
         wait_until("the holder", || place.run(&["status", name]).code == 0);
         holder
     };
-    [start("run led --advertise here -- sleep 600", "led"), start("lock locked -- sleep 600", "locked")]
+
+    let leader = start_holder("run led --advertise here -- sleep 600", "led");
+    let lock_holder = start_holder("lock locked -- sleep 600", "locked");
+    [leader, lock_holder]
 }
 
-fn answer(folder: &Path, line: &str) -> Value {
-    let output = command(folder, line).output().unwrap();
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}, {output:?}"))
-}
-
-/// Starts a process that serves on a Unix socket, and waits until it is ready. Its output goes to the file `stdout`.
-fn start(folder: &Path, mut command: Command) -> (Running, Server) {
+/// Starts a process that serves on the Unix socket `socket`, and waits until the server is ready. The output of the
+/// process goes to the file `stdout`.
+fn start_server(folder: &Path, mut command: Command) -> (Running, Server) {
     command.stdout(File::create(folder.join("stdout")).unwrap()).stderr(Stdio::null());
-    let (process, server) = (Running::start(command), Server::Unix(folder.join("socket")));
+    let process = Running::start(command);
+
+    let server = Server::Unix(folder.join("socket"));
     wait_until("the server", || server.send("GET /readyz", "").is_ok_and(|response| response.status == 200));
     (process, server)
 }
 
 #[test]
 fn released_flags_exist() {
-    let mut found = Found::default();
-    found.help("");
-    found.assert_has_released("flags.txt");
-    // The help of a verb leaves out some global flags, but the verb accepts them.
-    let global =
-        include_str!("../data/released/flags.txt").lines().filter(|line| line.starts_with("--") && !line.contains(' '));
-    for flag in global.filter(|flag| *flag != "--version") {
-        let refusal = String::from_utf8(program().args(["status", flag]).output().unwrap().stderr).unwrap();
-        assert!(!refusal.contains("unexpected argument"), "{refusal}");
+    let mut facts = Facts::default();
+    facts.add_help("");
+    facts.assert_has_released("flags.txt");
+
+    // The help of a verb leaves out some global flags, but the verb must accept them.
+    let released = include_str!("../data/released/flags.txt");
+    let global_flags = released.lines().filter(|line| line.starts_with("--") && !line.contains(' '));
+    for flag in global_flags.filter(|flag| *flag != "--version") {
+        let output = program().args(["status", flag]).output().unwrap();
+        assert_lacks(String::from_utf8(output.stderr).unwrap(), "unexpected argument");
     }
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn released_commands_work_on_released_data() {
-    let (folder, mut found) = (stored_table("1c65297"), Found::default());
-    let _holders = living_holders(&folder);
+    let place = stored_table("1c65297");
+    let _holders = start_living_holders(&place);
+    let mut facts = Facts::default();
+
     for line in [
         "status paused",
         "status absent",
@@ -202,20 +282,29 @@ fn released_commands_work_on_released_data() {
         "repair election --yes --above 7",
         "retire released --yes",
     ] {
-        found.command(folder.path(), line);
+        facts.add_command(place.path(), line);
     }
+
+    // These lines print the environment of a supervised command.
     for line in ["lock k -- env", "lock k --slots 2 -- env", "run --name e --on-success exit --token-file token -- env"]
     {
-        let output = String::from_utf8(command(folder.path(), line).output().unwrap().stdout).unwrap();
-        let variables = output.lines().filter_map(|line| line.strip_prefix("ELECTION_")?.split_once('='));
-        found.0.extend(variables.map(|(name, _)| format!("{line}: ELECTION_{name}")));
+        let output = command(place.path(), line).output().unwrap();
+        let environment = String::from_utf8(output.stdout).unwrap();
+        for (variable, _value) in environment.lines().filter_map(|assignment| assignment.split_once('=')) {
+            if variable.starts_with("ELECTION_") {
+                facts.add(format!("{line}: {variable}"));
+            }
+        }
     }
-    found.assert_has_released("commands.txt");
+
+    facts.assert_has_released("commands.txt");
 }
 
 #[test]
 fn dead_leader_is_shown_and_unlocked_as_released() {
-    let (place, mut found) = (stored_table("98569609"), Found::default());
+    let place = stored_table("98569609");
+    let mut facts = Facts::default();
+
     for line in [
         "status election",
         "history absent",
@@ -224,83 +313,104 @@ fn dead_leader_is_shown_and_unlocked_as_released() {
         "unlock held --yes --holder another",
         "unlock held --yes --fencing-token 1 --holder writer",
     ] {
-        found.command(place.path(), line);
+        facts.add_command(place.path(), line);
     }
-    found.assert_has_released("dead.txt");
+
+    facts.assert_has_released("dead.txt");
 }
 
 #[test]
 fn hooks_get_released_variables() {
-    let mut found = Found::default();
-    for (verb, options, hooks) in [
-        ("run", "--http unix:socket --check-every 100ms", &["on-elected", "check", "on-lost"][..]),
-        ("serve", "--listen unix:socket --drain 100ms --check-every 100ms", &["on-elected", "check", "on-lost"]),
-        ("cron", "--http unix:socket crontab", &["on-elected", "on-lost"]),
-    ] {
+    struct Case {
+        verb: &'static str,
+        options: &'static str,
+        /// The hooks in the order in which they first run.
+        hooks: &'static [&'static str],
+    }
+    let all_hooks = &["on-elected", "check", "on-lost"];
+    let cases = [
+        Case { verb: "run", options: "--http unix:socket --check-every 100ms", hooks: all_hooks },
+        Case { verb: "serve", options: "--listen unix:socket --drain 100ms --check-every 100ms", hooks: all_hooks },
+        Case { verb: "cron", options: "--http unix:socket crontab", hooks: &["on-elected", "on-lost"] },
+    ];
+    let mut facts = Facts::default();
+
+    for Case { verb, options, hooks } in cases {
         let place = stored_table("894a76c");
         let folder = place.path();
         place.write("crontab", "@yearly true");
-        let mut line = command(folder, &format!("{verb} --name e --timing aggressive --token-file token {options}"));
-        line.args(hooks.iter().map(|hook| format!("--{hook}=sh variables {verb}-{hook}")));
+        let mut leader = command(folder, &format!("{verb} --name e --timing aggressive --token-file token {options}"));
+        leader.args(hooks.iter().map(|hook| format!("--{hook}=sh variables {verb}-{hook}")));
         if verb == "run" {
-            line.args(["--", "sleep", "1000"]);
+            leader.args(["--", "sleep", "1000"]);
         }
-        let (mut process, _) = start(folder, line);
+        let (mut leader, _) = start_server(folder, leader);
+
         for hook in hooks {
             if *hook == "on-lost" {
-                process.signal(Signal::TERM);
-                process.code();
+                leader.signal(Signal::TERM);
+                leader.code();
             }
-            found.variables(folder, &format!("{verb}-{hook}"));
+            facts.add_variables(folder, &format!("{verb}-{hook}"));
         }
     }
-    found.assert_has_released("hooks.txt");
+
+    facts.assert_has_released("hooks.txt");
 }
 
 #[test]
 fn released_routes_work() {
-    let (place, mut found) = (Place::new(), Found::default());
+    let place = Place::new();
     let folder = place.path();
-    let serve = |name| place.serve(name, &["--name", "e", "--drain", "100ms", "--advertise", "http://localhost"]);
+    let serve = |owner| place.serve(owner, &["--name", "e", "--drain", "100ms", "--advertise", "http://localhost"]);
     let one = serve("one");
     one.wait_for_status("/leader", 200);
     let two = serve("two");
+    let mut facts = Facts::default();
+
+    // The commands move the leadership three times, so the first sidecar reports each kind of event.
     let mut events = one.server.events("/v1/events", None);
     let snapshot = events.next().unwrap();
-    found.json("event snapshot: ", &snapshot.data);
+    facts.add_json("event snapshot: ", &snapshot.data);
     for line in ["status e", "is-leader e --owner one", "hand-off e", "resign e", "transfer e --to two"] {
-        found.command(folder, line);
+        facts.add_command(folder, line);
     }
-    let mut kinds = BTreeSet::from(["demoted", "released", "leader_changed", "elected"]);
-    while !kinds.is_empty() {
+    let mut unseen_kinds = BTreeSet::from(["demoted", "released", "leader_changed", "elected"]);
+    while !unseen_kinds.is_empty() {
         let event = events.next().unwrap();
-        kinds.remove(event.kind.as_str());
-        found.json(&format!("event {}: ", event.kind), &event.data);
+        unseen_kinds.remove(event.kind.as_str());
+        facts.add_json(&format!("event {}: ", event.kind), &event.data);
     }
-    found.json("changes: ", &one.server.get(&format!("/v1/changes?after={}&wait=1s", snapshot.id)).json());
+    facts.add_json("changes: ", &one.server.get(&format!("/v1/changes?after={}&wait=1s", snapshot.id)).json());
+
     let mut watch = Running(command(folder, "watch e").stdout(Stdio::piped()).spawn().unwrap());
-    let changes = BufReader::new(watch.0.stdout.take().unwrap()).lines();
-    let mut changes = changes.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
-    found.json("watch: ", &changes.next().unwrap());
+    let watch_lines = BufReader::new(watch.0.stdout.take().unwrap()).lines();
+    let mut changes = watch_lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    facts.add_json("watch: ", &changes.next().unwrap());
 
     two.wait_for_status("/leader", 200);
     let paths = "/ /leader /primary /follower /replica /livez /healthz /readyz /startupz /metrics /v1/status /v1/elections \
         /v1/elections/e /v1/elections/absent /v1/history/e /v1/token /v1/leader/address /ui /ui/ /ui/election?name=e \
         /ui/live.js /ui/style.css /ui/icon.svg";
-    paths.split(' ').for_each(|path| found.request(&two.server, &format!("GET {path}")));
-    found.metrics(&two.server);
+    facts.add_get_requests(&two.server, paths);
+    facts.add_metrics(&two.server);
 
+    // The operator's requests change the leader again, so `watch` also prints a change with a previous leader.
     for action in ["transfer?to=one&", "hand-off?", "pause?", "resume?"] {
         let accepted = two.server.post(&format!("/v1/operator/{action}name=e&by=operator&reason=test"));
         assert_eq!(accepted.status, 202, "{accepted:?}");
-        let request = || Some(two.server.get(accepted.header("location")?).json());
-        let ended = wait_for(action, || request().filter(|request| request["ended_ms_ago"].is_number()));
-        found.json("operator's request: ", &ended);
+        let ended_request = wait_for(action, || {
+            let request = two.server.get(accepted.header("location")?).json();
+            request["ended_ms_ago"].is_number().then_some(request)
+        });
+        facts.add_json("operator's request: ", &ended_request);
     }
-    found.json("watch: ", &changes.find(|change| !change["previous"].is_null()).unwrap());
-    found.request(&one.server, "POST /v1/pause");
+    facts.add_json("watch: ", &changes.find(|change| !change["previous"].is_null()).unwrap());
+
+    facts.add_request(&one.server, "POST /v1/pause");
     for path in ["/v1/hand-off", "/v1/resign", "/v1/resume"] {
         wait_until(path, || two.server.post(path).status == 202);
     }
-    found.assert_has_released("routes.txt");
+
+    facts.assert_has_released("routes.txt");
 }

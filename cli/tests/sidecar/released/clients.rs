@@ -1,42 +1,56 @@
-//! The paths and metrics of `serve --for-clients`. Clients are copied into projects, so old ones go on using them.
+//! The paths and metrics of `serve --for-clients`. Users copy the clients into their projects, so old clients stay in use.
 
 use dynamo_elector_rig::cli::{Place, Server, wait_until};
 
-use super::Found;
+use super::Facts;
 
-/// Returns the path of the lease.
-fn take(found: &mut Found, server: &Server, path: &str) -> String {
+/// Takes a lease, and adds the status and fields of the response. Returns the path of the lease.
+#[track_caller]
+fn take_lease(facts: &mut Facts, server: &Server, path: &str) -> String {
     let response = server.post(path);
-    found.0.insert(format!("POST {path}: {}", response.status));
-    found.json(&format!("POST {path}: "), &response.json());
+    facts.add(format!("POST {path}: {}", response.status));
+    facts.add_json(&format!("POST {path}: "), &response.json());
+
     let lease = format!("/v1/leases/{}", response.json()["id"].as_str().unwrap());
-    assert_eq!(response.header("location"), Some(&*lease));
+    assert_eq!(response.header("location"), Some(lease.as_str()));
     lease
 }
 
 #[test]
 fn released_routes_for_clients_work() {
-    let (place, mut found) = (Place::new(), Found::default());
+    let place = Place::new();
     let sidecar =
         place.with_timing("default").serve("one", &["--for-clients", "customer/*", "--for-clients", "billing"]);
     let server = &sidecar.server;
-    for (kind, name, release) in [("locks", "customer/7", ""), ("terms", "billing", "?failed=true")] {
-        let lease = take(&mut found, server, &format!("/v1/{kind}?name={name}&wait=15s&ttl=1m"));
+    let mut facts = Facts::default();
+
+    for (kind, name, release_query) in [("locks", "customer/7", ""), ("terms", "billing", "?failed=true")] {
+        let lease = take_lease(&mut facts, server, &format!("/v1/{kind}?name={name}&wait=15s&ttl=1m"));
+
+        // The sidecar refuses a name that is held, a name that it does not offer, and a request without a name.
         for query in [&format!("name={name}"), "name=forbidden", "wait=1"] {
-            found.request(server, &format!("POST /v1/{kind}?{query}"));
+            facts.add_request(server, &format!("POST /v1/{kind}?{query}"));
         }
-        let (renew, delete) = (format!("POST {lease}/renew"), format!("DELETE {lease}{release}"));
-        for (step, request) in [(1, &renew), (2, &delete), (3, &delete), (4, &renew)] {
+
+        // The last two steps use a lease that has ended.
+        let renew = format!("POST {lease}/renew");
+        let release = format!("DELETE {lease}{release_query}");
+        for (step, request) in (1..).zip([&renew, &release, &release, &renew]) {
             let response = server.send(request, "").unwrap();
             let title = format!("lease of {kind}, step {step}, {}: ", request.replace(&lease, "LEASE"));
-            found.0.insert(format!("{title}{}", response.status));
-            serde_json::from_str(&response.body).iter().for_each(|body| found.json(&title, body));
+            facts.add(format!("{title}{}", response.status));
+            if let Ok(document) = serde_json::from_str(&response.body) {
+                facts.add_json(&title, &document);
+            }
         }
     }
-    take(&mut found, server, "/v1/locks?name=billing&slots=2&wait=15&ttl=1");
-    take(&mut found, server, "/v1/locks?name=customer/8&wait=15&ttl=1m&settle=1s");
-    let expired = r#"sidecar_client_failures_total{kind="expired"} 1"#;
-    wait_until("its expiry", || server.get("/metrics").body.contains(expired));
-    found.metrics(server);
-    found.assert_has_released("clients.txt");
+
+    // Nobody renews the slot, so its lease expires after a second.
+    take_lease(&mut facts, server, "/v1/locks?name=billing&slots=2&wait=15&ttl=1");
+    take_lease(&mut facts, server, "/v1/locks?name=customer/8&wait=15&ttl=1m&settle=1s");
+    let one_expiry = r#"sidecar_client_failures_total{kind="expired"} 1"#;
+    wait_until("the expiry of the slot", || server.get("/metrics").body.contains(one_expiry));
+    facts.add_metrics(server);
+
+    facts.assert_has_released("clients.txt");
 }

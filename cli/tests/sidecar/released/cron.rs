@@ -1,163 +1,201 @@
-//! How a crontab is read, and its jobs in the stored table.
+//! How `cron` reads a released crontab, and how it continues the jobs in the table of a release.
 
 use std::path::Path;
 
 use dynamo_elector::Embedded;
+use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::wait_until;
 use serde_json::{Value, json};
 
-use super::{Found, answer, command, start, stored_table};
+use super::{Facts, RELEASES, command, json_output, released_data, releases_since, start_server, stored_table};
 
-/// Names identify records, and followers compare digests. So the values count here, not only the fields.
+/// The names of jobs identify their records, and followers compare digests. So this test lists values as well as fields.
 #[test]
 fn crontab_has_released_names_options_and_times() {
-    let (folder, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released"), Found::default());
-    let line = "cron syntax.crontab --dry-run --from 2027-03-27";
-    found.command(&folder, line);
-    let report = answer(&folder, line);
-    found.0.insert(format!("digest: {}", report["digest"]));
+    let folder = released_data();
+    let dry_run = "cron syntax.crontab --dry-run --from 2027-03-27";
+    let mut facts = Facts::default();
+
+    facts.add_command(&folder, dry_run);
+    let report = json_output(&folder, dry_run);
+    facts.add(format!("digest: {}", report["digest"]));
     for job in report["jobs"].as_array().unwrap() {
-        let (line, options) = (job["line"].as_u64().unwrap(), job["options"].as_object().unwrap());
-        let times: Vec<_> = job["next"].as_array().unwrap().iter().map(|time| &time["utc"]).collect();
-        let facts = [format!("name {}", job["name"]), format!("runs {} at {}", job["command"], json!(times))];
-        let options = options.iter().map(|(key, value)| format!("{key} {value}"));
-        found.0.extend(options.chain(facts).map(|fact| format!("line {line:02}: {fact}")));
+        let line = job["line"].as_u64().unwrap();
+        let times: Vec<&Value> = job["next"].as_array().unwrap().iter().map(|time| &time["utc"]).collect();
+        facts.add(format!("line {line:02}: name {}", job["name"]));
+        facts.add(format!("line {line:02}: runs {} at {}", job["command"], json!(times)));
+        for (option, value) in job["options"].as_object().unwrap() {
+            facts.add(format!("line {line:02}: {option} {value}"));
+        }
     }
-    found.command(&folder, "cron /dev/null --dry-run");
-    found.assert_has_released("crontab.txt");
+    facts.add_command(&folder, "cron /dev/null --dry-run");
+
+    facts.assert_has_released("crontab.txt");
 }
 
-/// Each job as its name, its number of runs, the states of its past runs, and whether it is paused.
-fn jobs(folder: &Path) -> Value {
-    let row = |job: &Value| {
-        let states: Vec<_> = job["ended"].as_array().unwrap().iter().map(|run| &run["state"]).collect();
-        json!([job["name"], job["runs"], states, job["paused"].is_object()])
+/// A summary of each job in the election `crontab`.
+fn job_summaries(folder: &Path) -> Value {
+    let summarize = |job: &Value| {
+        let states: Vec<&Value> = job["ended"].as_array().unwrap().iter().map(|run| &run["state"]).collect();
+        json!({"name": job["name"], "runs": job["runs"], "ended": states, "paused": job["paused"].is_object()})
     };
-    answer(folder, "jobs crontab list")["jobs"].as_array().unwrap().iter().map(row).collect()
+    let list = json_output(folder, "jobs crontab list");
+    list["jobs"].as_array().unwrap().iter().map(summarize).collect()
 }
 
-/// Adds the fields of the crontab's records, and the values that another release compares with its own.
-fn add_records(found: &mut Found, folder: &Path) {
+/// Adds the fields of the crontab's records, and the stored values that another release compares with its own values.
+fn add_records(facts: &mut Facts, folder: &Path) {
     let engine = Embedded::open(folder.join("locks.db")).unwrap();
     let scan = engine.dispatch("DynamoDB_20120810.Scan", br#"{"TableName":"locks"}"#.to_vec());
-    let table: Value = serde_json::from_slice(&tokio::runtime::Runtime::new().unwrap().block_on(scan).1).unwrap();
+    let (_status, body) = tokio::runtime::Runtime::new().unwrap().block_on(scan);
+    let table: Value = serde_json::from_slice(&body).unwrap();
+
     for item in table["Items"].as_array().unwrap() {
         let key = item["key"]["S"].as_str().unwrap();
-        if let Some(state) = item["scheduleState"]["S"].as_str().filter(|_| key.starts_with("crontab#")) {
-            let state: Value = serde_json::from_str(state).unwrap();
-            found.json(&format!("{key}: "), item);
-            found.json(&format!("{key}: .scheduleState"), &state);
-            let values =
-                ["format", "timetable", "digest"].into_iter().filter_map(|name| Some((name, state.get(name)?)));
-            found.0.extend(values.map(|(name, value)| format!("{key}: {name} is {value}")));
+        if !key.starts_with("crontab#") {
+            continue;
+        }
+        let Some(state) = item["scheduleState"]["S"].as_str() else { continue };
+        let state: Value = serde_json::from_str(state).unwrap();
+
+        facts.add_json(&format!("{key}: "), item);
+        facts.add_json(&format!("{key}: .scheduleState"), &state);
+        for field in ["format", "timetable", "digest"] {
+            if let Some(value) = state.get(field) {
+                facts.add(format!("{key}: {field} is {value}"));
+            }
         }
     }
 }
 
 #[test]
 fn stored_crontab_goes_on_where_it_stood() {
-    continue_stored_crontab("db7533ab");
+    continue_stored_crontab(RELEASES.last().unwrap());
 }
 
 #[test]
 #[ignore = "long: `just deep` runs it"]
 fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
-    ["e08993ad", "09ba20ff", "c46856da", "98569609", "c69a586", "894a76c"]
-        .into_iter()
-        .for_each(continue_stored_crontab);
+    let (_last, older_releases) = releases_since("894a76c").split_last().unwrap();
+    for release in older_releases.iter().rev() {
+        continue_stored_crontab(release);
+    }
 }
 
+/// The stored leader was killed during a run of the job `test-fba680b5`. Afterwards an operator triggered the job `bill`.
 fn continue_stored_crontab(release: &str) {
-    let (place, mut found) = (stored_table(release), Found::default());
+    let _case = case!(release);
+    let place = stored_table(release);
     let folder = place.path();
     place.write("crontab", include_str!("../../data/released/stored.crontab"));
-    found.command(folder, "jobs crontab list");
-    let stored = json!([
-        ["bill", 1, ["succeeded"], false],
-        ["echo-d56052f4", 0, [], true],
-        ["exit-f83f8905", 1, ["failed"], false],
-        ["test-fba680b5", 0, [], false],
-    ]);
-    assert_eq!(jobs(folder), stored);
+    let mut facts = Facts::default();
 
+    facts.add_command(folder, "jobs crontab list");
+    let stored_jobs = json!([
+        {"name": "bill", "runs": 1, "ended": ["succeeded"], "paused": false},
+        {"name": "echo-d56052f4", "runs": 0, "ended": [], "paused": true},
+        {"name": "exit-f83f8905", "runs": 1, "ended": ["failed"], "paused": false},
+        {"name": "test-fba680b5", "runs": 0, "ended": [], "paused": false},
+    ]);
+    assert_eq!(job_summaries(folder), stored_jobs);
+
+    // The next leader repeats the interrupted run, which the file `go` lets succeed, and acts on the trigger.
     place.write("go", "");
-    let (_cron, server) =
-        start(folder, command(folder, "cron crontab --name crontab --http unix:socket --log-format json"));
-    let repeated = found.variables(folder, "job");
-    let values = ["JOB_NAME", "JOB_ATTEMPT", "ELECTION_FENCING_TOKEN"].map(|name| &repeated[name]);
-    assert_eq!(values, ["test-fba680b5", "2", "2"]);
-    let expected = json!([
-        ["bill", 2, ["succeeded", "succeeded"], false], // a trigger that no leader had read
-        ["echo-d56052f4", 0, [], true],
-        ["exit-f83f8905", 1, ["failed"], false],
-        ["test-fba680b5", 1, ["succeeded"], false], // was interrupted
+    let cron = command(folder, "cron crontab --name crontab --http unix:socket --log-format json");
+    let (_cron, server) = start_server(folder, cron);
+    let repeated_run = facts.add_variables(folder, "job");
+    assert_eq!(repeated_run["JOB_NAME"], "test-fba680b5");
+    assert_eq!(repeated_run["JOB_ATTEMPT"], "2");
+    assert_eq!(repeated_run["ELECTION_FENCING_TOKEN"], "2");
+    let continued_jobs = json!([
+        {"name": "bill", "runs": 2, "ended": ["succeeded", "succeeded"], "paused": false},
+        {"name": "echo-d56052f4", "runs": 0, "ended": [], "paused": true},
+        {"name": "exit-f83f8905", "runs": 1, "ended": ["failed"], "paused": false},
+        {"name": "test-fba680b5", "runs": 1, "ended": ["succeeded"], "paused": false},
     ]);
-    wait_until("the results", || jobs(folder) == expected);
-    found.json("output of a job: ", &serde_json::from_str(&place.wait_for_line("stdout", "billing for blue")).unwrap());
-    add_records(&mut found, folder);
+    wait_until("the results", || job_summaries(folder) == continued_jobs);
 
-    let paths = "/leader /v1/status /metrics /ui/jobs?name=crontab /ui/job?name=crontab&job=bill /ui/operate?name=crontab&do=pause \
-        /ui/operate-job?name=crontab&job=bill&do=pause";
-    paths.split(' ').for_each(|path| found.request(&server, &format!("GET {path}")));
-    found.metrics(&server);
-    found.command(folder, "jobs crontab cancel-backfill bill");
-    found.assert_has_released("cron.txt");
+    let job_output = place.wait_for_line("stdout", "billing for blue");
+    facts.add_json("output of a job: ", &serde_json::from_str(&job_output).unwrap());
+    add_records(&mut facts, folder);
+    let paths = "/leader /v1/status /metrics /ui/jobs?name=crontab /ui/job?name=crontab&job=bill \
+        /ui/operate?name=crontab&do=pause /ui/operate-job?name=crontab&job=bill&do=pause";
+    facts.add_get_requests(&server, paths);
+    facts.add_metrics(&server);
+    facts.add_command(folder, "jobs crontab cancel-backfill bill");
+    facts.assert_has_released("cron.txt");
 }
 
-/// Its records have notes on removed and returned lines, an inherited pause, and background work.
+/// The stored records have notes on lines that were removed or have returned, an inherited pause, and background work.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crontab_that_was_edited_goes_on() {
     std::thread::scope(|threads| {
-        for release in ["98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab"] {
+        for release in releases_since("98569609") {
             threads.spawn(move || continue_edited_crontab(release));
         }
     });
 }
 
 fn continue_edited_crontab(release: &str) {
-    let (place, mut found) = (stored_table(release), Found::default());
+    let _case = case!(release);
+    let place = stored_table(release);
     let folder = place.path();
     place.write("crontab", include_str!("../../data/released/edited.crontab"));
     place.write("go", "");
-    found.command(folder, "jobs crontab-edited list");
-    let (_cron, _) = start(folder, command(folder, "cron crontab --name crontab-edited --http unix:socket"));
-    let report = answer(folder, "cron crontab --dry-run");
-    let [returns, paused] = [0, 1].map(|line| report["jobs"][line]["name"].as_str().unwrap());
-    for name in [returns, "lingers", "stopped"] {
+    let mut facts = Facts::default();
+    facts.add_command(folder, "jobs crontab-edited list");
+
+    let (_cron, _) = start_server(folder, command(folder, "cron crontab --name crontab-edited --http unix:socket"));
+    let report = json_output(folder, "cron crontab --dry-run");
+    let returned_job = report["jobs"][0]["name"].as_str().unwrap();
+    let paused_job = report["jobs"][1]["name"].as_str().unwrap();
+    let triggered_jobs = [returned_job, "lingers", "stopped"];
+    for name in triggered_jobs {
         place.run(&["jobs", "crontab-edited", "trigger", name, "--wait"]).ok();
     }
-    let list = answer(folder, "jobs crontab-edited list");
+
+    let list = json_output(folder, "jobs crontab-edited list");
     let job = |name: &str| list["jobs"].as_array().unwrap().iter().find(|job| job["name"] == name).unwrap();
-    assert_eq!([returns, paused, "lingers", "stopped"].map(|name| job(name)["runs"].as_u64().unwrap()), [2, 0, 2, 2]);
-    assert_eq!(job(paused)["paused"]["reason"], "maintenance");
+    for name in triggered_jobs {
+        assert_eq!(job(name)["runs"], 2, "the job {name} must count its stored run and its new run");
+    }
+    assert_eq!(job(paused_job)["runs"], 0);
+    assert_eq!(job(paused_job)["paused"]["reason"], "maintenance");
     assert_eq!(place.lines("runs"), ["returns"]);
-    found.assert_has_released("edited.txt");
+    facts.assert_has_released("edited.txt");
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn failures_are_told_and_runs_are_stopped_as_released() {
-    let (place, mut found) = (stored_table("c69a586"), Found::default());
+    let place = stored_table("c69a586");
     let folder = place.path();
-    found.command(folder, "jobs cared list");
+    let mut facts = Facts::default();
+    facts.add_command(folder, "jobs cared list");
+
     place.write(
         "crontab",
         "#: name=fails background=kill\n@manually exit 3\n#: name=hangs\n@manually echo >> began; sleep 1000",
     );
     let mut cron = command(folder, "cron crontab --name e --timing aggressive --http unix:socket");
     cron.args(["--on-failure", "sh variables on-failure"]);
-    let (_cron, server) = start(folder, cron);
+    let (_cron, server) = start_server(folder, cron);
     wait_until("the jobs", || place.run("jobs e list").stdout.contains("hangs"));
-    found.command(folder, "jobs e trigger fails --wait");
-    let told = found.variables(folder, "on-failure");
-    found.0.extend(["JOB_FAILURE", "JOB_EXIT_CODE", "JOB_COMMAND"].map(|name| format!("{name} is {}", told[name])));
+
+    facts.add_command(folder, "jobs e trigger fails --wait");
+    let hook_variables = facts.add_variables(folder, "on-failure");
+    for name in ["JOB_FAILURE", "JOB_EXIT_CODE", "JOB_COMMAND"] {
+        facts.add(format!("{name} is {}", hook_variables[name]));
+    }
+
     place.run("jobs e trigger hangs").ok();
     place.wait_for_line("began", "");
     for line in ["jobs e cancel hangs", "jobs e cancel fails", "jobs e pause hangs --reason test"] {
-        found.command(folder, line);
+        facts.add_command(folder, line);
     }
-    found.request(&server, "GET /ui/operate-job?name=e&job=hangs&do=cancel");
-    found.metrics(&server);
-    found.assert_has_released("failures.txt");
+    facts.add_request(&server, "GET /ui/operate-job?name=e&job=hangs&do=cancel");
+    facts.add_metrics(&server);
+
+    facts.assert_has_released("failures.txt");
 }

@@ -1,16 +1,17 @@
-//! The verb `shards`, and what `run --shards` gives to commands and serves.
+//! The verb `shards`, and the variables and routes of `run --shards`.
 
 use std::time::Duration;
 
 use dynamo_elector_rig::cli::{Place, wait_until};
 
-use super::{Found, answer, command, living_holders, start, stored_table};
+use super::{Facts, command, json_output, start_living_holders, start_server, stored_table};
 
-/// Runs these commands while the stored members send heartbeats. Dead ones would own no shard.
+/// Runs `commands` while it writes heartbeats for the stored members, because a dead member would own no shard.
 fn with_living_members(place: &Place, commands: impl FnOnce() + Send) {
-    // The version stands in two attributes.
+    // Two attributes hold the version of a record, so the statement replaces the version in the whole item.
     let heartbeat = "UPDATE locks SET item_json = replace(item_json, item_json ->> '$.recordVersionNumber.S', \
         lower(hex(randomblob(16)))) WHERE pk LIKE '%#member#%'; COMMIT";
+
     std::thread::scope(|scope| {
         let commands = scope.spawn(commands);
         while !commands.is_finished() {
@@ -23,17 +24,27 @@ fn with_living_members(place: &Place, commands: impl FnOnce() + Send) {
 #[test]
 #[ignore = "long: the gate runs it"]
 fn released_verbs_work_on_stored_groups() {
-    let (place, mut found) = (stored_table("894a76c"), Found::default());
-    let _holders = living_holders(&place);
+    let place = stored_table("894a76c");
     let folder = place.path();
+    let _holders = start_living_holders(&place);
+    let mut facts = Facts::default();
+
     with_living_members(&place, || {
-        let statuses = ["shards numbered", "shards numbered status", "shards failing status"];
-        let owners = ["shards numbered list", "shards numbered owner order-8", "shards named owner absent"];
-        statuses.into_iter().chain(owners).for_each(|line| found.command(folder, line));
-        // Routers calculate this on their own.
-        let shard = &answer(folder, "shards numbered owner order-8")["shard"];
-        found.0.insert(format!("the shard of order-8: {shard}"));
+        for line in [
+            "shards numbered",
+            "shards numbered status",
+            "shards failing status",
+            "shards numbered list",
+            "shards numbered owner order-8",
+            "shards named owner absent",
+        ] {
+            facts.add_command(folder, line);
+        }
+        // Routers calculate the shard of a key on their own, so the value must stay the same.
+        let owner = json_output(folder, "shards numbered owner order-8");
+        facts.add(format!("the shard of order-8: {}", owner["shard"]));
     });
+
     for line in [
         "list",
         "list --all",
@@ -51,16 +62,22 @@ fn released_verbs_work_on_stored_groups() {
         "shards named remove new",
         "shards named repair --yes",
     ] {
-        found.command(place.path(), line);
+        facts.add_command(folder, line);
     }
-    found.assert_has_released("shards.txt");
+
+    facts.assert_has_released("shards.txt");
 }
 
 #[test]
 fn released_verbs_work_on_groups_in_trouble() {
-    let (place, mut found) = (stored_table("c69a586"), Found::default());
-    let (folder, lists) = (place.path(), ["shards crashing list --saved", "shards limited list"]);
-    with_living_members(&place, || lists.into_iter().for_each(|line| found.command(folder, line)));
+    let place = stored_table("c69a586");
+    let folder = place.path();
+    let mut facts = Facts::default();
+
+    with_living_members(&place, || {
+        facts.add_command(folder, "shards crashing list --saved");
+        facts.add_command(folder, "shards limited list");
+    });
     for line in [
         "shards numbered set-checkpoint 2 17",
         "shards numbered checkpoint 2",
@@ -68,35 +85,41 @@ fn released_verbs_work_on_groups_in_trouble() {
         "shards numbered set-checkpoint 7 17",
         "shards numbered count 6",
     ] {
-        found.command(place.path(), line);
+        facts.add_command(folder, line);
     }
-    found.assert_has_released("trouble.txt");
+
+    facts.assert_has_released("trouble.txt");
 }
 
 #[test]
 fn member_has_released_variables_and_routes() {
-    let (place, mut found) = (stored_table("894a76c"), Found::default());
+    let place = stored_table("894a76c");
     let folder = place.path();
     let options = "--shards 1 --rebalance-delay 0 --max-shards 1 --advertise here --check-every 100ms";
     let mut member = command(folder, &format!("run --name g --http unix:socket {options}"));
     member.args(["--check", "sh variables check", "--", "sh", "-c", "sh variables command; sleep 1000"]);
-    let (_member, server) = start(folder, member);
-    let url = &found.variables(folder, "command")["ELECTION_CHECKPOINT_URL"];
-    found.variables(folder, "check");
+    let (_member, server) = start_server(folder, member);
+    let mut facts = Facts::default();
 
-    let path = &url[url.find("/v1/checkpoints/").unwrap()..];
-    for (step, method, body) in [(1, "GET", ""), (2, "PUT", "17"), (3, "GET", ""), (4, "POST", "18"), (5, "GET", "")] {
-        let rest = format!("Content-Length: {}\r\n\r\n{body}", body.len());
-        let response = server.send(&format!("{method} {path}"), &rest).unwrap();
-        found.0.insert(format!("checkpoint, step {step}, {method} {body:?}: {} {:?}", response.status, response.body));
+    let command_variables = facts.add_variables(folder, "command");
+    facts.add_variables(folder, "check");
+
+    let checkpoint_url = &command_variables["ELECTION_CHECKPOINT_URL"];
+    let checkpoint_path = &checkpoint_url[checkpoint_url.find("/v1/checkpoints/").unwrap()..];
+    for (step, (method, body)) in (1..).zip([("GET", ""), ("PUT", "17"), ("GET", ""), ("POST", "18"), ("GET", "")]) {
+        let header_and_body = format!("Content-Length: {}\r\n\r\n{body}", body.len());
+        let response = server.send(&format!("{method} {checkpoint_path}"), &header_and_body).unwrap();
+        facts.add(format!("checkpoint, step {step}, {method} {body:?}: {} {:?}", response.status, response.body));
     }
-    found.command(folder, "shards g checkpoint 0");
+    facts.add_command(folder, "shards g checkpoint 0");
+
     wait_until("the status", || server.get("/v1/shards").json()["running"][0] == "0");
     wait_until("the map", || server.get("/v1/shards/map").json()["shards"][0]["state"] == "owned");
     let paths = "/v1/shards /v1/shards/map /v1/shards/owner?key=k /v1/shards/owner /v1/checkpoints/ended /livez /healthz \
         /readyz /startupz /metrics /ui/ /ui/shards?name=g /ui/shard?name=g&shard=0 \
         /ui/operate-shards?name=g&do=pause";
-    paths.split(' ').for_each(|path| found.request(&server, &format!("GET {path}")));
-    found.metrics(&server);
-    found.assert_has_released("member.txt");
+    facts.add_get_requests(&server, paths);
+    facts.add_metrics(&server);
+
+    facts.assert_has_released("member.txt");
 }
