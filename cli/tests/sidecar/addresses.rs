@@ -1,38 +1,58 @@
 //! Where the server listens.
 
-use dynamo_elector_rig::cli::{Place, Server, program};
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::{Place, Server, Serving, finish, program};
 use rustix::process::Signal;
 
+use crate::support::assert_status;
+
+#[track_caller]
+fn tcp_address(replica: &Serving) -> &str {
+    let Server::Tcp(address) = &replica.server else { panic!("{:?} has no port", replica.server) };
+    address
+}
+
+/// A server that ends removes its socket, and a server that starts replaces a stale socket. Neither removes another file.
 #[test]
 fn file_in_the_place_of_the_socket_is_kept() {
     let place = Place::new();
-    let file = place.path().join("a.sock");
+    let socket = place.path().join("a.sock");
     let mut replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);
-    std::fs::remove_file(&file).unwrap();
-    std::fs::write(&file, "notes").unwrap();
+    std::fs::remove_file(&socket).unwrap();
+    std::fs::write(&socket, "notes").unwrap();
+
     replica.signal(Signal::TERM);
     replica.ended();
-    let arguments = ["--embedded", "missing/locks.db", "ui", "--listen", "unix:a.sock"];
-    let refused = program().current_dir(place.path()).args(arguments).output().unwrap();
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "notes");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is not a socket"), "{refused:?}");
+    let mut next = program();
+    next.current_dir(place.path()).args(["--embedded", "missing/locks.db", "ui", "--listen", "unix:a.sock"]);
+    let refused = finish(next);
+
+    assert_eq!(std::fs::read_to_string(&socket).unwrap(), "notes");
+    assert_contains(refused.stderr, "is not a socket");
 }
 
 #[test]
 fn usual_spellings_listen_on_this_machine_alone() {
     let place = Place::new();
-    for (name, address) in [("a", "localhost:0"), ("b", "0"), ("c", "http://LOCALHOST:0/ ")] {
-        let replica = place.serve_on_port(name, &["serve", "--name", name, "--listen", address]);
-        assert!(matches!(&replica.server, Server::Tcp(address) if address.starts_with("127.0.0.1:")), "{address}");
+    for (name, spelling) in [("a", "localhost:0"), ("b", "0"), ("c", "http://LOCALHOST:0/ ")] {
+        let _case = case!(spelling);
+
+        let replica = place.serve_on_port(name, &["serve", "--name", name, "--listen", spelling]);
+
+        let address = tcp_address(&replica);
+        assert!(address.starts_with("127.0.0.1:"), "the server listens on {address}");
+        // The rig also connects to 127.0.0.1 if the server listens on all interfaces, so only the log shows the host.
+        assert_contains(place.wait_for_line(&format!("{name}.log"), "HTTP on "), "http://127.0.0.1:");
     }
 }
 
+#[track_caller]
 fn assert_port_without_a_host_is_reached_at(host: &str) {
     let place = Place::new();
     let replica = place.serve_on_port("a", &["serve", "--name", "jobs", "--listen", ":0"]);
-    let Server::Tcp(address) = &replica.server else { unreachable!("it has a port") };
-    let (_, port) = address.rsplit_once(':').unwrap();
-    assert_eq!(Server::Tcp(format!("{host}:{port}")).get("/livez").status, 200);
+
+    let (_, port) = tcp_address(&replica).rsplit_once(':').unwrap();
+    assert_status(&Server::Tcp(format!("{host}:{port}")).get("/livez"), 200);
 }
 
 #[test]

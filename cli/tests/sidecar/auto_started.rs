@@ -20,40 +20,52 @@ impl Sidecar {
         let mut command = place.command(&format!("serve --for-clients * --for-process {}", std::process::id()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = Running::start(command);
-        let line = BufReader::new(process.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-        let line: Value = serde_json::from_str(&line).unwrap();
-        let address = SocketAddr::from_abstract_name(&line["socket"].as_str().unwrap()[1..]).unwrap();
+
+        // The first line of output names an abstract socket, after one character that marks the name as abstract.
+        let first_line = BufReader::new(process.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        let announcement: Value = serde_json::from_str(&first_line).unwrap();
+        let address = SocketAddr::from_abstract_name(&announcement["socket"].as_str().unwrap()[1..]).unwrap();
         Self { process, address }
     }
 
-    /// Reads the response to its end, as the clients do, and leaves the connection open.
+    /// Reads the response to its end, as the clients do. Returns the body, and the connection, which is still open.
     fn post(&self, path: &str) -> (Value, UnixStream) {
-        let (mut connection, mut response) = (UnixStream::connect_addr(&self.address).unwrap(), String::new());
+        let mut connection = UnixStream::connect_addr(&self.address).unwrap();
         connection.write_all(format!("POST {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).unwrap();
+
+        let mut response = String::new();
         connection.read_to_string(&mut response).unwrap();
-        (serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap(), connection)
+        let (_head, body) = response.split_once("\r\n\r\n").unwrap();
+        (serde_json::from_str(body).unwrap(), connection)
     }
 }
 
+/// The test renews no lease, like a process that hangs. Each lease but `hung` lacks one of the conditions for outlasting
+/// the hang, and is named for the difference.
 #[test]
 fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let place = Place::with_table();
-    let (sidecar, mut dismissed) = (Sidecar::start(&place), Sidecar::start(&place));
+    let sidecar = Sidecar::start(&place);
+    let mut dismissed = Sidecar::start(&place);
     let shared = place.serve("shared", &["--for-clients", "*"]);
-    let (hung, _open) = sidecar.post("/v1/locks?name=hung&settle=0");
-    let _still_open = [
+
+    let (hung, _hung_connection) = sidecar.post("/v1/locks?name=hung&settle=0");
+    let _open_connections = [
         sidecar.post("/v1/locks?name=ttl&settle=0&ttl=10"),
+        // Only `settle` ties a lease to its connection.
         sidecar.post("/v1/locks?name=untied"),
         sidecar.post("/v1/terms?name=term&settle=0&wait=10"),
         dismissed.post("/v1/locks?name=dismissed&settle=0"),
     ];
-    let _shared_open = shared.server.open("POST /v1/locks?name=shared&settle=0", "").unwrap();
+    let _shared_connection = shared.server.open("POST /v1/locks?name=shared&settle=0", "").unwrap();
+    // A client dismisses its sidecar by closing the sidecar's stdin.
     drop(dismissed.process.0.stdin.take());
     drop(sidecar.post("/v1/locks?name=closed&settle=0"));
+
     for name in ["closed", "ttl", "untied", "term", "dismissed", "shared"] {
         wait_until(name, || place.state(name) == "released");
     }
     assert_eq!(place.state("hung"), "held");
-    let (renewed, _) = sidecar.post(&format!("/v1/leases/{}/renew", hung["id"].as_str().unwrap()));
-    assert_eq!(renewed["stop"], false, "{renewed}");
+    let (renewal, _) = sidecar.post(&format!("/v1/leases/{}/renew", hung["id"].as_str().unwrap()));
+    assert_eq!(renewal["stop"], false, "{renewal}");
 }

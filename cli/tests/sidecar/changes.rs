@@ -1,70 +1,78 @@
-//! Clients that follow the elections.
+//! Clients that follow the elections through `/v1/events` and `/v1/changes`.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dynamo_elector_rig::cli::{Place, Serving, wait_for};
+use dynamo_elector_rig::cli::{Place, Serving, wait_for, wait_until};
 
-const ELECTIONS: usize = 12;
+use crate::support::assert_status;
 
-/// Each connection breaks after some events, while terms begin and end. `ROUNDS` sets how many terms each election has.
+/// The client reconnects after a few events, while terms begin and end. The variable `ROUNDS` sets how many terms each
+/// election has.
 #[test]
 fn resumed_stream_has_each_change_once() {
+    const ELECTIONS: usize = 12;
+    const EVENTS_PER_CONNECTION: usize = 7;
+    /// The events `elected`, `demoted` and `released`.
+    const EVENTS_PER_TERM: u64 = 3;
     let place = Place::new();
     let names: Vec<String> = (0..ELECTIONS).map(|number| format!("shard-{number}")).collect();
     let mut options = vec!["--drain", "0s", "--name"];
     options.extend(names.iter().map(String::as_str));
     let replica = place.serve("a", &options);
-    let done = AtomicBool::new(false);
     let rounds = std::env::var("ROUNDS").map_or(1, |text| text.parse().unwrap());
-    let end_all_terms = || {
-        for round in 0..rounds {
-            if round > 0 {
-                let resume = |name: &String| replica.server.post(&format!("/v1/resume?name={name}")).status;
-                assert!(names.iter().all(|name| resume(name) == 202));
-            }
-            end_terms(&replica, &names);
-        }
-        done.store(true, Ordering::Relaxed);
-        // One more change ends the test.
-        assert_eq!(replica.server.post("/v1/resume?name=shard-0").status, 202);
-    };
 
-    let (mut position, mut epochs, mut connections) = ("0".to_owned(), vec![0; ELECTIONS], 0);
-    let mut number = 0;
+    let have_all_terms_ended = AtomicBool::new(false);
+    let mut position = "0".to_owned();
+    let mut changes = 0;
+    let mut connections = 0;
+    // An election's epoch counts the changes of that election.
+    let mut epochs = [0; ELECTIONS];
     std::thread::scope(|scope| {
-        scope.spawn(end_all_terms);
-        let mut is_over = false;
-        while !is_over {
+        scope.spawn(|| {
+            run_terms(&replica, &names, rounds);
+            have_all_terms_ended.store(true, Ordering::Relaxed);
+            // One more change wakes the client, so that it sees the flag.
+            assert_status(&replica.server.post("/v1/resume?name=shard-0"), 202);
+        });
+
+        'reconnect: loop {
             connections += 1;
-            for event in replica.server.events("/v1/events", Some(&position)).take(7) {
-                assert_eq!(event.number(), number + 1, "{event:?}");
+            for event in replica.server.events("/v1/events", Some(&position)).take(EVENTS_PER_CONNECTION) {
                 let election = names.iter().position(|name| *name == event.data["name"]).unwrap();
-                assert_eq!(event.data["epoch"], epochs[election] + 1, "{event:?}");
-                (number, position) = (event.number(), event.id);
+                changes += 1;
                 epochs[election] += 1;
-                is_over = done.load(Ordering::Relaxed) && position == latest_position(&replica);
-                if is_over {
-                    break;
+                assert_eq!(event.number(), changes, "{event:?}");
+                assert_eq!(event.data["epoch"], epochs[election], "{event:?}");
+
+                position = event.id;
+                if have_all_terms_ended.load(Ordering::Relaxed) && position == latest_position(&replica) {
+                    break 'reconnect;
                 }
             }
         }
     });
-    println!("{number} changes over {connections} connections");
-    assert!(epochs.iter().all(|epoch| *epoch >= 3), "each election has had a term: {epochs:?}");
+
+    println!("{changes} changes over {connections} connections");
+    assert!(epochs.iter().all(|epoch| *epoch >= EVENTS_PER_TERM), "each election must have had a term: {epochs:?}");
 }
 
-/// Waits until this process leads all elections, and pauses them.
-fn end_terms(replica: &Serving, names: &[String]) {
-    for name in names {
-        replica.wait_for_status(&format!("/leader?name={name}"), 200);
-        assert_eq!(replica.server.post(&format!("/v1/pause?name={name}")).status, 202);
-    }
-    for name in names {
-        wait_for("a release", || {
-            let status = replica.server.get(&format!("/v1/elections/{name}")).json();
-            (status["role"] == "follower").then_some(())
-        });
+/// Lets the process lead each election once per round. Leaves the process paused in all elections.
+fn run_terms(replica: &Serving, names: &[String], rounds: u32) {
+    for round in 0..rounds {
+        if round > 0 {
+            for name in names {
+                assert_status(&replica.server.post(&format!("/v1/resume?name={name}")), 202);
+            }
+        }
+        for name in names {
+            replica.wait_for_status(&format!("/leader?name={name}"), 200);
+            assert_status(&replica.server.post(&format!("/v1/pause?name={name}")), 202);
+        }
+        for name in names {
+            let path = format!("/v1/elections/{name}");
+            wait_until("a release", || replica.server.get(&path).json()["role"] == "follower");
+        }
     }
 }
 
@@ -77,10 +85,15 @@ fn latest_position(replica: &Serving) -> String {
 fn position_of_an_earlier_process_is_noticed() {
     let place = Place::new();
     let replica = place.serve("a", &["--name", "jobs"]);
-    let mut events = replica.server.events("/v1/events", Some("1-00000000"));
+    // The second part of a position identifies the process.
+    let foreign_position = "1-00000000";
+
+    let mut events = replica.server.events("/v1/events", Some(foreign_position));
     assert_eq!(events.next().unwrap().kind, "missed");
     assert_eq!(events.next().unwrap().kind, "snapshot");
-    assert_eq!(replica.server.get("/v1/changes?after=1-00000000").json()["is_complete"], false);
+
+    let poll = replica.server.get(&format!("/v1/changes?after={foreign_position}")).json();
+    assert_eq!(poll["is_complete"], false, "{poll}");
 }
 
 #[test]
@@ -88,40 +101,45 @@ fn long_poll_ends_with_a_change_or_in_time() {
     let place = Place::new();
     let replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);
     replica.wait_for_status("/leader", 200);
-    wait_for("the term in the history", || replica.server.get("/v1/history/jobs").json()["terms"].get(0).cloned());
+    wait_until("the term in the history", || replica.server.get("/v1/history/jobs").json()["terms"].get(0).is_some());
     let position = latest_position(&replica);
-    assert_eq!(replica.server.get(&format!("/v1/changes?after={position}&wait=300ms")).status, 204);
 
-    std::thread::scope(|scope| {
-        let change = scope.spawn(|| replica.server.get(&format!("/v1/changes?after={position}")).json());
-        assert_eq!(replica.server.post("/v1/pause").status, 202);
-        let change = change.join().unwrap();
-        assert_eq!(change["changes"][0]["transition"]["demoted"]["reason"], "paused", "{change}");
-        assert_eq!(change["is_complete"], true);
+    assert_status(&replica.server.get(&format!("/v1/changes?after={position}&wait=300ms")), 204);
+
+    let poll = std::thread::scope(|scope| {
+        let poller = scope.spawn(|| replica.server.get(&format!("/v1/changes?after={position}")).json());
+        assert_status(&replica.server.post("/v1/pause"), 202);
+        poller.join().unwrap()
     });
+    assert_eq!(poll["changes"][0]["transition"]["demoted"]["reason"], "paused", "{poll}");
+    assert_eq!(poll["is_complete"], true, "{poll}");
 }
 
 #[test]
 #[ignore = "needs more than 256 file descriptors: the gate runs it"]
 fn clients_that_do_not_read_delay_no_one() {
+    const MAX_STREAMS: usize = 256;
     let place = Place::new();
     let replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);
     replica.wait_for_status("/leader", 200);
-    let open = || {
+
+    let mut streams = Vec::new();
+    for _ in 0..MAX_STREAMS {
         let mut stream = replica.server.open("GET /v1/events", "").unwrap();
-        // It has its place when the server responds.
+        // The first byte of the response shows that the server has counted the stream.
         stream.read_exact(&mut [0]).unwrap();
-        stream
-    };
-    let streams: Vec<_> = (0..256).map(|_| open()).collect();
+        streams.push(stream);
+    }
+
+    // The server refuses a further stream, but still responds to other requests.
     replica.wait_for_status("/v1/events", 503);
     for _ in 0..100 {
         let response = replica.server.get("/leader");
-        assert_eq!(response.status, 200);
-        assert!(response.json()["valid_for_ms"].as_u64().is_some());
+        assert_status(&response, 200);
+        assert!(response.json()["valid_for_ms"].is_u64(), "{response:?}");
     }
+
     drop(streams);
-    wait_for("a free place", || {
-        replica.server.events("/v1/events", None).next().map(|event| assert_eq!(event.kind, "snapshot"))
-    });
+    let first_event = wait_for("a new stream", || replica.server.events("/v1/events", None).next());
+    assert_eq!(first_event.kind, "snapshot");
 }

@@ -5,6 +5,8 @@ use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Server, wait_for, wait_until};
 use dynamo_elector_rig::server::{self, Faults};
 
+use crate::support::{assert_status, wait_until_ready};
+
 const SERVE: &str = "serve --for-clients k --listen unix:http";
 
 #[test]
@@ -15,17 +17,22 @@ fn sidecar_for_clients_is_not_ready_before_the_table_responds() {
     let _running = aws.table.logged(aws.command(&format!("AWS_ENDPOINT_URL={} {SERVE}", table.url())));
     let sidecar = Server::Unix(aws.home().join("http"));
     wait_for("the server", || sidecar.send("GET /livez", "").ok());
-    assert_eq!(["/readyz", "/startupz", "/livez"].map(|path| sidecar.get(path).status), [503, 503, 200]);
+
+    assert_status(&sidecar.get("/readyz"), 503);
+    assert_status(&sidecar.get("/startupz"), 503);
+    assert_status(&sidecar.get("/livez"), 200);
     wait_until("the reason", || sidecar.get("/readyz").body.contains("DescribeTable"));
+
     table.set_faults(Faults::default());
-    wait_until("ready", || sidecar.get("/readyz").status == 200);
+    wait_until("a ready server", || sidecar.get("/readyz").status == 200);
 }
 
 #[test]
 fn role_need_not_describe_the_table() {
     let aws = Aws::start();
     aws.rule(|call| call.action != "DescribeTable");
+
     let _running = aws.table.logged(aws.command(SERVE));
-    let sidecar = Server::Unix(aws.home().join("http"));
-    wait_until("ready", || sidecar.send("GET /readyz", "").is_ok_and(|response| response.status == 200));
+
+    wait_until_ready(&Server::Unix(aws.home().join("http")));
 }

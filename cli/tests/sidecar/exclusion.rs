@@ -3,108 +3,140 @@
 use std::thread;
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Response, Server, wait_for};
+use dynamo_elector_rig::cli::{Place, Response, Server, Serving, wait_for};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::exclusion::{Hold, assert_exclusive, terms};
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
+use crate::support::assert_status;
+
 /// How long each leader leads before the next fault.
 const TERM: Duration = Duration::from_millis(500);
+const NANOS_PER_MILLI: u64 = 1_000_000;
+const OWNERS: [&str; 2] = ["a", "b"];
 
-/// Asks every 10 ms until `done`. Returns the responses of a leader, and the number of all responses.
+/// What a client has seen of one process.
+#[derive(Default)]
+struct Observations {
+    responses: usize,
+    /// For each response of a leader, the time during which the client could rely on the response.
+    holds: Vec<Hold<usize>>,
+}
+
+/// Requests `/leader` every 10 ms until `done` is cancelled.
 ///
-/// No client knows when exactly a server has read its lease, but each response has two certain times. Its process has
-/// become the leader before the response was received, and a client may rely on it until `valid_for_ms` after it has sent
-/// the request.
-fn poll(holder: usize, server: &Server, done: &CancellationToken) -> (Vec<Hold<usize>>, usize) {
-    let (mut seen, mut count) = (Vec::new(), 0);
+/// A client can't know when exactly a server has read its lease, but each response gives two certain times. The process
+/// was elected before the client received the response. The client may rely on the response until `valid_for_ms` after
+/// it sent the request.
+fn observe(holder: usize, server: &Server, done: &CancellationToken) -> Observations {
+    let mut observations = Observations::default();
     while !done.is_cancelled() {
-        let sent = now();
-        // Nobody listens while the process is killed.
+        let sent_at = now();
+        // The request fails while the process is dead.
         if let Ok(response) = server.send("GET /leader", "") {
-            count += 1;
+            observations.responses += 1;
             if response.status == 200 {
-                let (received, status) = (now(), response.json());
-                let [token, valid_for] = ["fencing_token", "valid_for_ms"].map(|field| status[field].as_u64().unwrap());
-                seen.push(Hold { holder, token: Some(token), from: received, until: sent + valid_for * 1_000_000 });
+                let received_at = now();
+                let status = response.json();
+                let token = status["fencing_token"].as_u64().unwrap();
+                let until = sent_at + status["valid_for_ms"].as_u64().unwrap() * NANOS_PER_MILLI;
+                observations.holds.push(Hold { holder, token: Some(token), from: received_at, until });
             }
         }
         thread::sleep(Duration::from_millis(10));
     }
-    (seen, count)
+    observations
+}
+
+fn start_replica(place: &Place, owner: &str) -> Serving {
+    place.serve(owner, &["--name", "jobs", "--drain", "300ms"])
+}
+
+/// Lets a term last for a while. Returns the positions of the leader and of the follower.
+fn roles_after_a_term(replicas: &[Serving; 2]) -> (usize, usize) {
+    thread::sleep(TERM);
+    let leads = |replica: &Serving| replica.server.send("GET /leader", "").is_ok_and(|response| response.status == 200);
+    let leader = wait_for("a leader", || replicas.iter().position(leads));
+    (leader, 1 - leader)
+}
+
+/// Suspends the leader, then asks the next leader to hand off, and then kills and restarts the third leader.
+fn end_three_terms(place: &Place, replicas: &mut [Serving; 2]) {
+    let (leader, follower) = roles_after_a_term(replicas);
+    place.suspend(&replicas[leader]);
+    replicas[follower].wait_for_status("/leader", 200);
+    replicas[leader].signal(Signal::CONT);
+
+    let (leader, follower) = roles_after_a_term(replicas);
+    assert_status(&replicas[leader].server.post("/v1/hand-off"), 202);
+    replicas[follower].wait_for_status("/leader", 200);
+
+    let (leader, follower) = roles_after_a_term(replicas);
+    replicas[leader].signal(Signal::KILL);
+    replicas[leader].ended();
+    replicas[follower].wait_for_status("/leader", 200);
+    replicas[leader] = start_replica(place, OWNERS[leader]);
+    thread::sleep(TERM);
 }
 
 #[test]
 fn at_most_one_process_says_that_it_leads() {
     let place = Place::new();
-    let start = |name: &str| place.serve(name, &["--name", "jobs", "--drain", "300ms"]);
-    let mut replicas = [start("a"), start("b")];
+    let mut replicas = OWNERS.map(|owner| start_replica(&place, owner));
     let servers = replicas.each_ref().map(|replica| replica.server.clone());
-    let leader = || {
-        wait_for("a leader", || {
-            servers
-                .iter()
-                .position(|server| server.send("GET /leader", "").is_ok_and(|response| response.status == 200))
-        })
-    };
+
     let done = CancellationToken::new();
-    let [(first, first_count), (second, second_count)] = thread::scope(|scope| {
-        let polling = done.drop_guard_ref();
-        let (servers, done) = (&servers, &done);
-        let pollers = [0, 1].map(|index| scope.spawn(move || poll(index, &servers[index], done)));
-        thread::sleep(TERM);
-        // A process that stands still must not go on as the leader.
-        let stopped = leader();
-        place.suspend(&replicas[stopped]);
-        replicas[1 - stopped].wait_for_status("/leader", 200);
-        replicas[stopped].signal(Signal::CONT);
-
-        thread::sleep(TERM);
-        let old = leader();
-        assert_eq!(servers[old].post("/v1/hand-off").status, 202);
-        replicas[1 - old].wait_for_status("/leader", 200);
-
-        thread::sleep(TERM);
-        let killed = leader();
-        replicas[killed].signal(Signal::KILL);
-        replicas[killed].ended();
-        replicas[1 - killed].wait_for_status("/leader", 200);
-        replicas[killed] = start(["a", "b"][killed]);
-        thread::sleep(TERM);
-        drop(polling);
-        pollers.map(|poller| poller.join().unwrap())
+    let [first, second] = thread::scope(|scope| {
+        // The guard also ends the clients if the test panics.
+        let observing = done.drop_guard_ref();
+        let first = scope.spawn(|| observe(0, &servers[0], &done));
+        let second = scope.spawn(|| observe(1, &servers[1], &done));
+        end_three_terms(&place, &mut replicas);
+        drop(observing);
+        [first.join().unwrap(), second.join().unwrap()]
     });
-    let (count, positive) = (first_count + second_count, first.len() + second.len());
-    let terms = terms([first, second].concat());
-    println!("{count} responses, {positive} of them from a leader, in {} terms", terms.len());
+
+    let responses = first.responses + second.responses;
+    let holds = [first.holds, second.holds].concat();
+    let leader_responses = holds.len();
+    let terms = terms(holds);
+    println!("{responses} responses, {leader_responses} of them from a leader, in {} terms", terms.len());
     assert_exclusive(&terms);
-    assert!(terms.len() > 1, "there are terms to compare: {terms:?}");
+    assert!(terms.len() > 1, "the clients must have seen terms to compare: {terms:?}");
 }
 
-/// It was stopped before it could notice anything. The requests wait for it.
+/// A leader is suspended until its lease has expired. A request is already waiting when the process continues.
 #[test]
 fn stopped_process_does_not_answer_for_its_old_term() {
+    const LONGER_THAN_THE_LEASE: Duration = Duration::from_millis(3_200);
     let place = Place::new();
-    // The server may respond before or after the keeper has noticed the end, so this needs several processes.
+    // The server may respond before or after the keeper has noticed the end, so the test tries several processes.
     let replicas = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| {
         let replica = place.serve(name, &["--name", name]);
         replica.wait_for_status("/leader", 200);
         replica
     });
-    let token = |response: &Response| response.json()["fencing_token"].as_u64();
-    let old = replicas.each_ref().map(|replica| token(&replica.server.get("/v1/token")));
-    replicas.iter().for_each(|replica| replica.signal(Signal::STOP));
-    // Longer than the lease.
-    thread::sleep(Duration::from_millis(3_200));
-    thread::scope(|scope| {
+    let fencing_token = |response: &Response| response.json()["fencing_token"].as_u64();
+    let old_tokens = replicas.each_ref().map(|replica| fencing_token(&replica.server.get("/v1/token")));
+
+    for replica in &replicas {
+        replica.signal(Signal::STOP);
+    }
+    thread::sleep(LONGER_THAN_THE_LEASE);
+    let responses = thread::scope(|scope| {
         let requests = replicas.each_ref().map(|replica| scope.spawn(|| replica.server.get("/leader")));
         thread::sleep(Duration::from_millis(50));
-        replicas.iter().for_each(|replica| replica.signal(Signal::CONT));
-        for (request, old) in requests.into_iter().zip(old) {
-            let response = request.join().unwrap();
-            // It may have been elected again at once.
-            assert!(response.status == 503 || token(&response) > old, "{response:?}");
+        for replica in &replicas {
+            replica.signal(Signal::CONT);
         }
+        requests.map(|request| request.join().unwrap())
     });
+
+    for (response, old_token) in responses.iter().zip(old_tokens) {
+        // The process may have been elected again immediately.
+        if response.status != 503 {
+            assert!(fencing_token(response) > old_token, "the response is for the term {old_token:?}: {response:?}");
+        }
+    }
 }

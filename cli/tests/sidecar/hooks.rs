@@ -1,60 +1,64 @@
 //! What hooks and health checks mean for clients.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dynamo_elector_rig::cli::{Place, wait_for};
+use dynamo_elector_rig::cli::{Place, wait_until};
+
+use crate::support::{assert_promise_is_over, assert_status, end_of_promise};
 
 #[test]
 fn files_and_hooks_show_the_end_before_another_process_leads() {
     let place = Place::new();
-    let log = |what: &str| format!("echo {what} $ELECTION_FENCING_TOKEN >> {}/log", place.path().display());
-    let [elected, lost, leads, token] = [log("elected"), log("lost"), path(&place, "leads"), path(&place, "token")];
-    let options = ["--name", "jobs", "--drain", "3s", "--on-elected", &elected, "--on-lost", &lost];
-    let leader = place.serve("a", &[&options[..], &["--leader-file", &leads, "--token-file", &token]].concat());
-    wait_for("the file", || std::fs::metadata(&leads).ok());
-    assert_eq!(std::fs::read_to_string(&token).unwrap(), "1\n");
-    let look = format!("test -e {leads} || test -e {token} || {elected}");
-    let _next = place.serve("b", &["--name", "jobs", "--on-elected", &look]);
-    assert_eq!(leader.server.post("/v1/hand-off").status, 202);
-    let read = || std::fs::read_to_string(path(&place, "log")).ok().filter(|log| log.lines().count() == 3);
-    assert_eq!(wait_for("all hooks", read), "elected 1\nlost 1\nelected 2\n");
+    let log_election = "echo elected $ELECTION_FENCING_TOKEN >> log";
+    let log_loss = "echo lost $ELECTION_FENCING_TOKEN >> log";
+    let hooks = ["--on-elected", log_election, "--on-lost", log_loss];
+    let files = ["--leader-file", "leads", "--token-file", "token"];
+    let leader = place.serve("a", &[&["--name", "jobs", "--drain", "3s"], &hooks[..], &files].concat());
+    wait_until("the leader file", || place.path().join("leads").exists());
+    assert_eq!(std::fs::read_to_string(place.path().join("token")).unwrap(), "1\n");
+
+    // The next leader logs its election only if both files are gone.
+    let log_without_files = format!("test -e leads || test -e token || {log_election}");
+    let _next = place.serve("b", &["--name", "jobs", "--on-elected", &log_without_files]);
+    assert_status(&leader.server.post("/v1/hand-off"), 202);
+
+    wait_until("all hooks", || place.lines("log").len() == 3);
+    assert_eq!(place.lines("log"), ["elected 1", "lost 1", "elected 2"]);
 }
 
-fn path(place: &Place, name: &str) -> String {
-    place.path().join(name).to_str().unwrap().to_owned()
-}
-
-/// They may rely on their last answer.
+/// Clients may rely on the last response that they got before the hook failed.
 #[test]
 fn clients_have_time_to_stop_after_a_failed_hook() {
     let place = Place::new();
-    let fails = path(&place, "fails");
-    let hook = format!("until [ -e {fails} ]; do sleep 0.1; done; exit 3");
-    let leader = place.serve("a", &["--name", "jobs", "--drain", "2s", "--on-elected", &hook]);
+    let hook = "until [ -e fails ]; do sleep 0.1; done; exit 3";
+    let leader = place.serve("a", &["--name", "jobs", "--drain", "2s", "--on-elected", hook]);
     leader.wait_for_status("/leader", 200);
     let next = place.serve("b", &["--name", "jobs"]);
-    let sent = Instant::now();
-    let promised = sent + Duration::from_millis(leader.server.get("/leader").json()["valid_for_ms"].as_u64().unwrap());
-    std::fs::write(fails, "").unwrap();
+    let sent_at = Instant::now();
+    let promised_until = end_of_promise(sent_at, &leader.server.get("/leader"));
+
+    place.write("fails", "");
     next.wait_for_status("/leader", 200);
-    assert!(promised < Instant::now(), "the next term began before the promise had ended");
+
+    assert_promise_is_over(promised_until);
 }
 
 #[test]
 fn unhealthy_command_does_not_serve() {
     let place = Place::new();
-    let healthy = path(&place, "healthy");
-    std::fs::write(&healthy, "").unwrap();
-    let check = format!("test -e {healthy}");
-    let check = ["--check", &check, "--check-every", "50ms", "--stop-timeout", "1h"];
-    let ready = path(&place, "ready");
-    let command = ["--", "sh", "-c", r#"trap '' TERM; : > "$0"; exec sleep 600"#, &ready];
+    place.write("healthy", "");
+    let check = ["--check", "test -e healthy", "--check-every", "50ms", "--stop-timeout", "1h"];
+    // The command ignores the stop signal, so the term continues after the check has failed.
+    let command = ["--", "sh", "-c", "trap '' TERM; : > ready; exec sleep 600"];
     let options = [&["run", "--name", "jobs", "--http", "127.0.0.1:0"], &check[..], &command].concat();
     let leader = place.serve_on_port("a", &options);
     leader.wait_for_status("/leader", 200);
-    wait_for("the trap", || std::fs::metadata(&ready).ok());
-    std::fs::remove_file(healthy).unwrap();
+    wait_until("the trap", || place.path().join("ready").exists());
+
+    std::fs::remove_file(place.path().join("healthy")).unwrap();
+
     leader.wait_for_status("/leader", 503);
     let status = leader.server.get("/v1/status").json();
-    assert_eq!((&status["is_leader"], &status["child"]["state"]), (&true.into(), &"stopping".into()));
+    assert_eq!(status["is_leader"], true, "{status}");
+    assert_eq!(status["child"]["state"], "stopping", "{status}");
 }

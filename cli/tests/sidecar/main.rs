@@ -20,5 +20,6 @@ mod released;
 mod renewed_credentials;
 mod shared_names;
 mod short_waits;
+mod support;
 mod surfaces;
 mod verbs;

@@ -1,36 +1,75 @@
-//! Pages as a browser gets them, and requests that another page could make it send.
+//! Pages as a browser gets them, and requests that another page could make the browser send.
 
 use std::process::Stdio;
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Response, Running, Server, Serving, wait_for, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::{Place, Running, Server, Serving, wait_for, wait_until};
+use rustix::process::Signal;
 
-const HOSTILE: &str = "<script>alert(1)</script>\"'&";
+use crate::support::assert_status;
 
-fn start(place: &Place, owner: &str, options: &[&str]) -> Serving {
+/// The page of the election `jobs/eu`.
+const ELECTION_PAGE: &str = "/ui/election?name=jobs%2Feu";
+/// The header that a browser sends with a form of the same server.
+const SAME_ORIGIN: &str = "Sec-Fetch-Site: same-origin\r\n";
+/// The options that enable the forms. [`place_with_api_token`] writes the file.
+const WITH_FORMS: &[&str] = &["--api-token-file", "token"];
+
+fn place_with_api_token() -> Place {
+    let place = Place::new();
     place.write("token", "secret");
-    let file = place.path().join("token").display().to_string();
-    let usual = ["serve", "--listen", "127.0.0.1:0", "--drain", "0s", "--name", "jobs/eu", "--api-token-file", &file];
-    let replica = place.serve_on_port(owner, &[&usual, options].concat());
-    replica.wait_for_status("/leader?name=jobs%2Feu", 200);
-    replica
+    place
 }
 
-/// A page, as soon as it has this text.
-fn page_with(server: &Server, path: &str, text: &str) -> Response {
-    wait_for(text, || Some(server.get(path)).filter(|page| page.body.contains(text)))
+/// Starts `serve` with forms, and waits until the process leads `jobs/eu`.
+fn start_leader(place: &Place, owner: &str, options: &[&str]) -> Serving {
+    let serve = ["serve", "--listen", "127.0.0.1:0", "--drain", "0s", "--name", "jobs/eu"];
+    let leader = place.serve_on_port(owner, &[&serve, WITH_FORMS, options].concat());
+    leader.wait_for_status("/leader?name=jobs%2Feu", 200);
+    leader
+}
+
+/// Starts the verb `ui`, which serves pages about the whole table.
+fn start_ui(place: &Place, options: &[&str]) -> (Running, Server) {
+    let socket = place.path().join("ui.sock");
+    let mut command = place.command("ui --listen");
+    command.arg(format!("unix:{}", socket.display())).args(options).stderr(Stdio::null());
+    let running = Running::start(command);
+
+    let server = Server::Unix(socket);
+    wait_until("the redirect to the pages", || server.send("GET /", "").is_ok_and(|response| response.status == 307));
+    (running, server)
+}
+
+/// Returns a page as soon as it contains `text`.
+#[track_caller]
+fn page_with(server: &Server, path: &str, text: &str) -> String {
+    wait_for(text, || Some(server.get(path).body).filter(|page| page.contains(text)))
+}
+
+/// The part of a page from the first `start` to the following `end`.
+#[track_caller]
+fn between<'a>(page: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = page.split_once(start).expect(page);
+    let (part, _) = rest.split_once(end).expect(page);
+    part
+}
+
+fn without_tags(page: &str) -> String {
+    page.split('<').filter_map(|part| part.split_once('>')).map(|(_tag, text)| text).collect()
 }
 
 #[test]
 fn pages_have_all_without_script_and_nothing_inline() {
-    let place = Place::new();
-    let replica = start(&place, "web-3", &["--advertise", "http://web-3.example"]);
-    let election = "/ui/election?name=jobs%2Feu";
-    page_with(&replica.server, election, ">current<");
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "web-3", &["--advertise", "http://web-3.example"]);
+    page_with(&leader.server, ELECTION_PAGE, ">current<");
+
     for (path, texts) in [
         ("/ui/", &["web-3</span>", "href=\"http://web-3.example\"", "jobs/eu has a leader", " left", "datetime="][..]),
         (
-            election,
+            ELECTION_PAGE,
             &[
                 "web-3</strong>",
                 "Fencing token",
@@ -46,261 +85,291 @@ fn pages_have_all_without_script_and_nothing_inline() {
         ),
         ("/ui/election?name=other", &["There is no such election here."]),
     ] {
-        let page = replica.server.get(path);
+        let _case = case!(path);
+        let page = leader.server.get(path).body;
+
         for text in texts {
-            assert!(page.body.contains(text), "{path} has no {text}: {}", page.body);
+            assert_contains(&page, text);
         }
         for inline in [" style=", " onclick=", "<style", "javascript:"] {
-            assert!(!page.body.contains(inline), "{path} has {inline}");
+            assert_lacks(&page, inline);
         }
-        assert_eq!(
-            page.body.matches("<script src=\"live.js\" defer></script>").count(),
-            page.body.matches("<script").count()
-        );
+        let links_to_script = page.matches("<script src=\"live.js\" defer></script>").count();
+        assert_eq!(page.matches("<script").count(), links_to_script, "the page has another script: {page}");
     }
 }
 
 #[test]
 fn all_pages_and_files_have_strict_headers() {
-    let place = Place::new();
-    let replica = start(&place, "a", &[]);
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "a", &[]);
+
     for (path, status) in [
         ("/ui", 308),
         ("/ui/", 200),
-        ("/ui/election?name=jobs%2Feu", 200),
+        (ELECTION_PAGE, 200),
         ("/ui/election?name=x", 404),
         ("/ui/live.js", 200),
         ("/ui/style.css", 200),
         ("/ui/icon.svg", 200),
     ] {
-        let response = replica.server.get(path);
-        assert_eq!(response.status, status, "{path}");
+        let _case = case!(path);
+        let response = leader.server.get(path);
+
+        assert_status(&response, status);
         let policy = response.header("content-security-policy").unwrap();
-        assert!(policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'"), "{path}: {policy}");
-        assert!(!policy.contains("unsafe"), "{path}: {policy}");
-        assert_eq!(response.header("x-content-type-options"), Some("nosniff"), "{path}");
-        assert_eq!(response.header("referrer-policy"), Some("same-origin"), "{path}");
-        assert_eq!(response.header("set-cookie"), None, "{path}");
+        assert_contains(policy, "default-src 'none'");
+        assert_contains(policy, "frame-ancestors 'none'");
+        assert_lacks(policy, "unsafe");
+        assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
+        assert_eq!(response.header("referrer-policy"), Some("same-origin"));
+        assert_eq!(response.header("set-cookie"), None);
     }
 }
 
 #[test]
 fn text_of_records_is_escaped() {
-    let place = Place::new();
-    let replica = start(&place, "<img src=x>", &["--advertise", HOSTILE, "--name", HOSTILE]);
-    let name = "/ui/election?name=%3Cscript%3Ealert%281%29%3C%2Fscript%3E%22%27%26";
-    for path in ["/ui/", name, &name.replace("election?", "operate?do=pause&")] {
-        let page = page_with(&replica.server, path, "&lt;img src=x&gt;").body;
-        assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;"), "{path}: {page}");
-        assert!(!page.contains("<img src=x") && !page.contains("<script>"), "{path}: {page}");
+    let markup = "<script>alert(1)</script>\"'&";
+    let encoded_markup = "%3Cscript%3Ealert%281%29%3C%2Fscript%3E%22%27%26";
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "<img src=x>", &["--advertise", markup, "--name", markup]);
+
+    let election_page = format!("/ui/election?name={encoded_markup}");
+    let form_page = format!("/ui/operate?do=pause&name={encoded_markup}");
+    for path in ["/ui/", &election_page, &form_page] {
+        let _case = case!(path);
+        let page = page_with(&leader.server, path, "&lt;img src=x&gt;");
+        assert_contains(&page, "&lt;script&gt;alert(1)&lt;/script&gt;&quot;");
+        assert_lacks(&page, "<img src=x");
+        assert_lacks(&page, "<script>");
     }
 }
 
 #[test]
 fn forms_of_other_pages_are_refused() {
-    let place = Place::new();
-    let replica = start(&place, "a", &[]);
-    let status = replica.server.get("/v1/status?name=jobs%2Feu").json();
-    let term = status["fencing_token"].to_string();
-    let form = |token: &str, term: &str| format!("do=take-out&name=jobs%2Feu&term={term}&token={token}");
-    let send = |headers: &str, form: String| replica.server.post_form("/ui/operate", headers, &form);
-    let (here, good) = ("Host: localhost\r\nOrigin: http://localhost\r\n", form("secret", &term));
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "a", &[]);
+    let term = leader.server.get("/v1/status?name=jobs%2Feu").json()["fencing_token"].to_string();
+    let form = |api_token: &str, term: &str| format!("do=take-out&name=jobs%2Feu&term={term}&token={api_token}");
+    let submit = |headers: &str, form: &str| leader.server.post_form("/ui/operate", headers, form);
+    let own_origin = "Host: localhost\r\nOrigin: http://localhost\r\n";
+    let valid_form = form("secret", &term);
 
-    for (headers, form, status) in [
-        ("", good.clone(), 403),
-        ("Origin: null\r\n", good.clone(), 403),
-        ("Origin: http://evil.example\r\n", good.clone(), 403),
-        ("Sec-Fetch-Site: cross-site\r\nOrigin: http://localhost\r\n", good.clone(), 403),
-        ("Sec-Fetch-Site: same-site\r\n", good.clone(), 403),
-        ("Host: evil.example\r\nOrigin: http://evil.example\r\n", good.clone(), 421),
-        (here, form("wrong", &term), 401),
-        (here, form("", &term), 401),
-        (here, form("secret", "77"), 409),
-        (here, form("secret", &term).replace("take-out", "explode"), 404),
-        (here, "x".repeat(3_000) + &good, 404),
+    // The form is valid, but does not come from a page of this server.
+    for (headers, status) in [
+        ("", 403),
+        ("Origin: null\r\n", 403),
+        ("Origin: http://evil.example\r\n", 403),
+        ("Sec-Fetch-Site: cross-site\r\nOrigin: http://localhost\r\n", 403),
+        ("Sec-Fetch-Site: same-site\r\n", 403),
+        ("Host: evil.example\r\nOrigin: http://evil.example\r\n", 421),
     ] {
-        assert_eq!(send(headers, form).status, status, "{headers}");
+        let _case = case!(headers);
+        assert_status(&submit(headers, &valid_form), status);
     }
-    assert!(send(here, form("wrong", &term)).body.contains("The token is wrong"));
-    // A link must not change anything.
-    assert_eq!(replica.server.get(&format!("/ui/operate?{good}")).status, 200);
-    assert_eq!(replica.server.get("/leader").status, 200, "none of them had an effect");
 
-    let done = send(here, good);
-    assert_eq!((done.status, done.header("location")), (303, Some("election?name=jobs%2feu&asked=take-out")));
-    replica.wait_for_status("/leader", 503);
-    page_with(&replica.server, "/ui/election?name=jobs%2Feu&asked=take-out", "was taken out");
-}
+    // The form comes from this server, but is not valid.
+    for (invalid_form, status) in [
+        (form("wrong", &term), 401),
+        (form("", &term), 401),
+        (form("secret", "77"), 409),
+        (valid_form.replace("take-out", "explode"), 404),
+        ("x".repeat(3_000) + &valid_form, 404),
+    ] {
+        let _case = case!(invalid_form);
+        assert_status(&submit(own_origin, &invalid_form), status);
+    }
+    assert_contains(submit(own_origin, &form("wrong", &term)).body, "The token is wrong");
 
-/// The pages about the whole table.
-fn ui(place: &Place, options: &[&str]) -> (Running, Server) {
-    let socket = place.path().join("ui.sock");
-    let mut command = place.command("ui --listen");
-    command.arg(format!("unix:{}", socket.display())).args(options).stderr(Stdio::null());
-    let running = Running::start(command);
-    let server = Server::Unix(socket);
-    wait_for("the pages", || server.send("GET /", "").ok().filter(|response| response.status == 307));
-    (running, server)
+    // A link with the same fields only shows the form.
+    assert_status(&leader.server.get(&format!("/ui/operate?{valid_form}")), 200);
+    assert_eq!(leader.server.get("/leader").status, 200, "a refused form or a link has ended the term");
+
+    let accepted = submit(own_origin, &valid_form);
+    assert_status(&accepted, 303);
+    assert_eq!(accepted.header("location"), Some("election?name=jobs%2feu&asked=take-out"));
+    leader.wait_for_status("/leader", 503);
+    page_with(&leader.server, "/ui/election?name=jobs%2Feu&asked=take-out", "was taken out");
 }
 
 #[test]
 fn ui_operates_elections_without_script() {
-    let place = Place::new();
-    let replica = start(&place, "web-3", &[]);
-    let token = place.path().join("token").display().to_string();
-    let (_ui, server) = ui(&place, &["--api-token-file", &token]);
-    let page = "/ui/election?name=jobs%2Feu";
-    let here = "Sec-Fetch-Site: same-origin\r\n";
-    let send = |action: &str, rest: &str| {
-        let term = replica.server.get("/v1/status").json()["fencing_token"].to_string();
-        let form = format!("do={action}&name=jobs%2Feu&term={term}&token=secret&by=%3Cb%3Ealice&{rest}");
-        server.post_form("/ui/operate", here, &form)
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "web-3", &[]);
+    let (_ui, server) = start_ui(&place, WITH_FORMS);
+    // The operator's name is `<b>alice`, which the pages must escape.
+    let submit = |action: &str, fields: &str| {
+        let term = leader.server.get("/v1/status").json()["fencing_token"].to_string();
+        let form = format!("do={action}&name=jobs%2Feu&term={term}&token=secret&by=%3Cb%3Ealice&{fields}");
+        server.post_form("/ui/operate", SAME_ORIGIN, &form)
     };
-    let shown = page_with(&server, page, "operate?do=transfer&amp;name=jobs%2Feu").body;
-    assert!(!shown.contains("This process alone"), "{shown}");
+
+    let page = page_with(&server, ELECTION_PAGE, "operate?do=transfer&amp;name=jobs%2Feu");
+    assert_lacks(page, "This process alone");
     page_with(&server, "/ui/operate?do=transfer&name=jobs%2Feu", "name=\"to\"");
 
-    let asked = send("transfer", "to=%3Cimg+src%3Dx%3E+&reason=%3Cscript%3E");
-    assert_eq!((asked.status, asked.header("location")), (303, Some("election?name=jobs%2feu")));
-    page_with(&server, page, "&lt;b&gt;alice asked &lt;img src=x&gt; to lead");
-    let refused = page_with(&server, page, "Refused: &lt;img src=x&gt; did not accept").body;
-    assert!(refused.contains("web-3</strong>") && refused.contains(": &lt;script&gt;. "), "{refused}");
-    assert!(!refused.contains("<img src=x") && !refused.contains("<b>") && !refused.contains("<script>"), "{refused}");
+    // No candidate has this name, so the leader stays.
+    let transfer = submit("transfer", "to=%3Cimg+src%3Dx%3E+&reason=%3Cscript%3E");
+    assert_status(&transfer, 303);
+    assert_eq!(transfer.header("location"), Some("election?name=jobs%2feu"));
+    page_with(&server, ELECTION_PAGE, "&lt;b&gt;alice asked &lt;img src=x&gt; to lead");
+    let page = page_with(&server, ELECTION_PAGE, "Refused: &lt;img src=x&gt; did not accept");
+    assert_contains(&page, "web-3</strong>");
+    assert_contains(&page, ": &lt;script&gt;. ");
+    for markup in ["<img src=x", "<b>", "<script>"] {
+        assert_lacks(&page, markup);
+    }
 
-    assert_eq!(send("pause", &format!("reason={}", "x".repeat(257))).status, 400);
-    assert_eq!(send("pause", "reason=new+kernel").status, 303);
-    let paused = page_with(&server, page, "none (paused)").body;
-    assert!(paused.contains("Paused by &lt;b&gt;alice ") && paused.contains(": new kernel</p>"), "{paused}");
+    let too_long_reason = "x".repeat(257);
+    assert_status(&submit("pause", &format!("reason={too_long_reason}")), 400);
+    assert_status(&submit("pause", "reason=new+kernel"), 303);
+    let page = page_with(&server, ELECTION_PAGE, "none (paused)");
+    assert_contains(&page, "Paused by &lt;b&gt;alice ");
+    assert_contains(&page, ": new kernel</p>");
     page_with(&server, "/ui/", "jobs/eu is paused");
-    assert_eq!(send("resume", "").status, 303);
-    page_with(&server, page, "web-3</strong>");
+
+    assert_status(&submit("resume", ""), 303);
+    page_with(&server, ELECTION_PAGE, "web-3</strong>");
 }
 
 #[test]
 fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
-    let place = Place::new();
-    place.write("token", "secret");
+    const GROUP_PAGE: &str = "/ui/shards?name=e";
+    const SHARD_PAGE: &str = "/ui/shard?name=e&shard=1";
+    let place = place_with_api_token();
     let mut member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], "echo started >> log; sleep 1000");
     place.wait_for_line("log", "started");
-    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
-    let here = "Sec-Fetch-Site: same-origin\r\n";
-    let send = |form: &str| server.post_form("/ui/operate-shards", here, &format!("name=e&token=secret&do={form}"));
-    let (group, shard) = ("/ui/shards?name=e", "/ui/shard?name=e&shard=1");
-    page_with(&server, group, "href=\"shard?name=e&amp;shard=1\"");
-    assert!(!page_with(&server, shard, "do=pause&amp;name=e&amp;shard=1").body.contains("do=set-checkpoint"));
-    assert_eq!(server.get("/ui/shard?name=e&shard=2").status, 404);
+    let (_ui, server) = start_ui(&place, WITH_FORMS);
+    let submit =
+        |action: &str| server.post_form("/ui/operate-shards", SAME_ORIGIN, &format!("name=e&token=secret&do={action}"));
+    let largest_checkpoint = "€".repeat(256);
+    let set_checkpoint = format!("set-checkpoint&shard=1&value={}", "%E2%82%AC".repeat(256));
 
-    let largest = "€".repeat(256);
-    let set = format!("set-checkpoint&shard=1&value={}", "%E2%82%AC".repeat(256));
-    for (form, status) in [(&set[..], 409), ("count&count=3", 409), ("count&count=x", 400), ("count&shard=1", 404)] {
-        assert_eq!(send(form).status, status, "{form}");
-    }
-    assert_eq!(server.post_form("/ui/operate-shards", here, "name=e&token=wrong&do=pause").status, 401);
-    assert_eq!(server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause").status, 403);
-    assert_eq!(send("pause&shard=1").header("location"), Some("shard?name=e&shard=1"));
-    page_with(&server, shard, "Done: paused; the work has stopped");
-    page_with(&server, shard, "do=set-checkpoint");
-    assert_eq!(send(&set).status, 303);
-    assert_eq!(place.run("shards e checkpoint 1").stdout, largest);
-    let page = page_with(&server, shard, "768 bytes").body;
-    assert!(page.contains("Saved") && !page.contains("€€"), "{page}");
-    assert_eq!(send("delete-checkpoint&shard=1").status, 303);
-    assert_eq!(place.run("shards e checkpoint 1").code, 1);
+    // While the shards run, the pages neither offer nor accept a change.
+    page_with(&server, GROUP_PAGE, "href=\"shard?name=e&amp;shard=1\"");
+    let page = page_with(&server, SHARD_PAGE, "do=pause&amp;name=e&amp;shard=1");
+    assert_lacks(page, "do=set-checkpoint");
+    assert_status(&server.get("/ui/shard?name=e&shard=2"), 404);
+    assert_status(&submit(&set_checkpoint), 409);
+    assert_status(&submit("count&count=3"), 409);
+    assert_status(&submit("count&count=x"), 400);
+    assert_status(&submit("count&shard=1"), 404);
+    assert_status(&server.post_form("/ui/operate-shards", SAME_ORIGIN, "name=e&token=wrong&do=pause"), 401);
+    assert_status(&server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause"), 403);
 
-    assert!(!server.get(group).body.contains("do=count"), "shard 0 runs");
-    assert_eq!(send("pause").status, 303);
-    page_with(&server, group, "do=count");
-    assert_eq!(send("count&count=3").status, 303);
+    // The checkpoint of a paused shard can be set and deleted.
+    assert_eq!(submit("pause&shard=1").header("location"), Some("shard?name=e&shard=1"));
+    page_with(&server, SHARD_PAGE, "Done: paused; the work has stopped");
+    page_with(&server, SHARD_PAGE, "do=set-checkpoint");
+    assert_status(&submit(&set_checkpoint), 303);
+    assert_eq!(place.run("shards e checkpoint 1").stdout, largest_checkpoint);
+    let page = page_with(&server, SHARD_PAGE, "768 bytes");
+    assert_contains(&page, "Saved");
+    assert_lacks(&page, "€€");
+    assert_status(&submit("delete-checkpoint&shard=1"), 303);
+    place.run("shards e checkpoint 1").ends_with(1);
+
+    // The count can change only when shard 0 is paused too. The member with the old count then exits.
+    assert_lacks(server.get(GROUP_PAGE).body, "do=count");
+    assert_status(&submit("pause"), 303);
+    page_with(&server, GROUP_PAGE, "do=count");
+    assert_status(&submit("count&count=3"), 303);
     assert_ne!(member.code(), 0);
-    page_with(&server, group, "3 shards on 0 members, 3 shards paused");
-    assert_eq!(send("resume").status, 303);
-    page_with(&server, group, "3 shards unowned");
+    page_with(&server, GROUP_PAGE, "3 shards on 0 members, 3 shards paused");
+    assert_status(&submit("resume"), 303);
+    page_with(&server, GROUP_PAGE, "3 shards unowned");
 }
 
 #[test]
 fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
-    let place = Place::new();
-    place.write("token", "secret");
+    const OUTCOME: &str = "Done: paused";
+    struct Case {
+        page: &'static str,
+        form: &'static str,
+        subject: &'static str,
+        resume: &'static str,
+    }
+    let place = place_with_api_token();
     place.write("crontab", "#: name=bill\n@every 1s echo ran >> runs\n");
     let _cron = place.logged(place.command("cron --name nightly crontab"));
     let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], "echo started >> log; sleep 1000");
     place.wait_for_line("runs", "ran");
     place.wait_for_line("log", "started");
-    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
+    let (_ui, server) = start_ui(&place, WITH_FORMS);
 
-    let outcome = "Done: paused";
-    for (page, form, subject, resume) in [
-        ("job", "operate-job", "name=nightly&job=bill", "jobs nightly resume bill"),
-        ("shard", "operate-shards", "name=e&shard=0", "shards e resume 0"),
+    for Case { page, form, subject, resume } in [
+        Case { page: "job", form: "operate-job", subject: "name=nightly&job=bill", resume: "jobs nightly resume bill" },
+        Case { page: "shard", form: "operate-shards", subject: "name=e&shard=0", resume: "shards e resume 0" },
     ] {
-        let page = format!("/ui/{page}?{subject}");
-        page_with(&server, &page, "do=pause");
+        let path = format!("/ui/{page}?{subject}");
+        page_with(&server, &path, "do=pause");
         let fields = format!("do=pause&{subject}&by=alice&token=secret");
-        let response = server.post_form(&format!("/ui/{form}"), "Sec-Fetch-Site: same-origin\r\n", &fields);
-        assert_eq!(response.status, 303, "{}", response.body);
-        page_with(&server, &page, outcome);
+        assert_status(&server.post_form(&format!("/ui/{form}"), SAME_ORIGIN, &fields), 303);
+        page_with(&server, &path, OUTCOME);
 
-        // By then the page shows a read from after the pause, which could outdate the outcome.
+        // After this time the page shows a read from after the pause. That read must not remove the outcome.
         std::thread::sleep(Duration::from_secs(2));
-        let later = server.get(&page).body;
-        assert!(later.contains(outcome), "{later}");
+        assert_contains(server.get(&path).body, OUTCOME);
 
         place.run(resume).ok();
-        wait_until("a page without the outcome", || !server.get(&page).body.contains(outcome));
+        wait_until("a page without the outcome", || !server.get(&path).body.contains(OUTCOME));
     }
 }
 
 #[test]
 fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
+    // The table gets a free lock, a shard without an owner, and a job that fails.
     let place = Place::new();
     place.run("lock a-lock -- true").ok();
     let _member = place.supervise(&["--shards", "2", "--max-shards", "1", "--rebalance-delay", "0"], "sleep 1000");
     place.write("crontab", "#: name=bill\n@every 1s exit 3\n");
     let _cron = place.logged(place.command("cron --name nightly crontab"));
     place.wait_for_line("output", "exit code 3");
-    wait_for("the group", || place.run("shards e list").stdout.contains("unowned").then_some(()));
-    let (_ui, server) = ui(&place, &["--scan-every", "1s"]);
+    wait_until("the group", || place.run("shards e list").stdout.contains("unowned"));
+
+    let (_ui, server) = start_ui(&place, &["--scan-every", "1s"]);
     page_with(&server, "/ui/", "Without an owner");
-    let page = page_with(&server, "/ui/", "bill is failing").body;
-    let part = |from: &str, to: &str| page.split_once(from).and_then(|(_, rest)| rest.split_once(to)).expect(&page).0;
-    let troubles = part("<ul class=\"troubles\">", "</ul>");
-    assert!(troubles.contains("shards?name=e") && troubles.contains("jobs?name=nightly"), "{troubles}");
-    assert!(part("id=\"row-nightly\"", "</th>").contains("mark bad"), "{page}");
-    assert!(part("<details id=\"free\">", "</details>").contains("a-lock"), "{page}");
-    assert!(server.get("/ui/?search=lock").body.contains("<details id=\"free\" open>"));
+    let page = page_with(&server, "/ui/", "bill is failing");
+
+    let troubles = between(&page, "<ul class=\"troubles\">", "</ul>");
+    assert_contains(troubles, "shards?name=e");
+    assert_contains(troubles, "jobs?name=nightly");
+    assert_contains(between(&page, "id=\"row-nightly\"", "</th>"), "mark bad");
+    assert_contains(between(&page, "<details id=\"free\">", "</details>"), "a-lock");
+    // A search unfolds the free locks.
+    assert_contains(server.get("/ui/?search=lock").body, "<details id=\"free\" open>");
 }
 
 #[test]
 fn page_of_a_lock_speaks_of_holders() {
-    let place = Place::new();
-    place.write("token", "secret");
+    let place = place_with_api_token();
     place.run("lock deploy -- true").ok();
-    let (_ui, server) = ui(&place, &["--api-token-file", &place.path().join("token").display().to_string()]);
-    for path in ["/ui/election?name=deploy", "/ui/operate?do=pause&name=deploy"] {
-        let page = page_with(&server, path, "A holder goes on until it is done").body;
-        assert!(["eader", "resigned", "Terms"].iter().all(|word| !text_of(&page).contains(word)), "{page}");
-    }
-}
+    let (_ui, server) = start_ui(&place, WITH_FORMS);
 
-/// Without the tags.
-fn text_of(page: &str) -> String {
-    page.split('<').filter_map(|part| Some(part.split_once('>')?.1)).collect()
+    for path in ["/ui/election?name=deploy", "/ui/operate?do=pause&name=deploy"] {
+        let text = without_tags(&page_with(&server, path, "A holder goes on until it is done"));
+        // The first word matches "Leader" and "leader".
+        for word_of_elections in ["eader", "resigned", "Terms"] {
+            assert_lacks(&text, word_of_elections);
+        }
+    }
 }
 
 #[test]
 fn ui_shows_the_whole_table_and_without_token_changes_nothing() {
-    let place = Place::new();
-    let replica = start(&place, "web-3", &["--name", "orders"]);
-    replica.wait_for_status("/leader?name=orders", 200);
-    let (_ui, server) = ui(&place, &[]);
-    let page = page_with(&server, "/ui/", "All 2 elections have a leader").body;
-    assert!(page.contains("orders") && page.contains("jobs/eu") && page.contains("web-3"), "{page}");
-    assert!(page.contains("a table scan every "), "{page}");
-    assert!(!server.get("/ui/election?name=orders").body.contains("operate"));
-    let form =
-        server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", "do=pause&name=orders&term=1&token=secret");
-    assert_eq!(form.status, 401);
+    let place = place_with_api_token();
+    let leader = start_leader(&place, "web-3", &["--name", "orders"]);
+    leader.wait_for_status("/leader?name=orders", 200);
+    let (_ui, server) = start_ui(&place, &[]);
 
-    replica.signal(rustix::process::Signal::TERM);
+    let page = page_with(&server, "/ui/", "All 2 elections have a leader");
+    for text in ["orders", "jobs/eu", "web-3", "a table scan every "] {
+        assert_contains(&page, text);
+    }
+
+    assert_lacks(server.get("/ui/election?name=orders").body, "operate");
+    assert_status(&server.post_form("/ui/operate", SAME_ORIGIN, "do=pause&name=orders&term=1&token=secret"), 401);
+
+    leader.signal(Signal::TERM);
     page_with(&server, "/ui/election?name=orders", "<strong>no leader</strong>");
 }

@@ -1,10 +1,21 @@
 //! Each path, for each role and each method.
 
-use dynamo_elector_rig::cli::{Place, Serving, wait_for};
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::{Place, Serving, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
-/// The status of a path for the leader, for a follower, and for a follower without a leader.
+use crate::support::assert_status;
+
+/// The columns of [`PATHS`].
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+    FollowerWithoutLeader,
+}
+
+/// Each path, and its status for each [`Role`].
 const PATHS: &[(&str, [u16; 3])] = &[
     ("/", [200, 200, 200]),
     ("/leader", [200, 503, 503]),
@@ -36,21 +47,30 @@ const PATHS: &[(&str, [u16; 3])] = &[
     ("/v2", [404, 404, 404]),
 ];
 
-fn check_all(replica: &Serving, column: usize) {
-    for (path, expected) in PATHS {
+fn assert_paths_match_role(replica: &Serving, role: Role) {
+    for (path, statuses) in PATHS {
+        let _case = case!(role, path);
+        let status = statuses[role as usize];
+
         for method in ["GET", "HEAD", "OPTIONS"] {
+            let _case = case!(method);
             let response = replica.server.send(&format!("{method} {path}"), "").unwrap();
-            assert_eq!(response.status, expected[column], "{method} {path}: {response:?}");
-            assert_eq!(response.header("cache-control"), Some("no-store"), "{method} {path}");
-            assert!(method == "GET" || response.body.is_empty(), "{method} {path}: {response:?}");
+            assert_status(&response, status);
+            assert_eq!(response.header("cache-control"), Some("no-store"));
+            if method != "GET" {
+                assert_eq!(response.body, "");
+            }
         }
-        if expected[column] != 404 && expected[column] != 405 {
-            assert_eq!(replica.server.post(path).status, 405, "POST {path}");
+
+        let is_for_reading = !matches!(status, 404 | 405);
+        if is_for_reading {
+            assert_status(&replica.server.post(path), 405);
         }
     }
 }
 
-/// The history, as soon as its latest term is that of `owner`. It may be a moment behind the status.
+/// Returns the history as soon as its latest term belongs to `owner`. The history may be a moment behind the status.
+#[track_caller]
 fn history_with(replica: &Serving, election: &str, owner: &str) -> Value {
     wait_for("a term in the history", || {
         let history = replica.server.get(&format!("/v1/history/{election}")).json();
@@ -61,49 +81,55 @@ fn history_with(replica: &Serving, election: &str, owner: &str) -> Value {
 #[test]
 fn paths_depend_on_the_role_and_not_on_the_method() {
     let place = Place::new();
-    let start = |name: &str| {
-        let address = format!("http://{name}.example:8080");
-        let arguments = ["--name", "jobs/eu", "--drain", "0s", "--advertise", &address];
-        place.serve(name, &arguments)
+    let start = |owner: &str| {
+        let address = format!("http://{owner}.example:8080");
+        place.serve(owner, &["--name", "jobs/eu", "--drain", "0s", "--advertise", &address])
     };
     let leader = start("a");
     leader.wait_for_status("/leader", 200);
     let follower = start("b");
     follower.wait_for_status("/follower", 200);
-    check_all(&leader, 0);
-    check_all(&follower, 1);
+
+    assert_paths_match_role(&leader, Role::Leader);
+    assert_paths_match_role(&follower, Role::Follower);
 
     let status = leader.server.get("/v1/status").json();
-    assert_eq!((&status["schema"], &status["name"], &status["owner"]), (&1.into(), &"jobs/eu".into(), &"a".into()));
-    assert_eq!((&status["role"], &status["is_leader"]), (&"leader".into(), &true.into()));
+    assert_eq!(status["schema"], 1);
+    assert_eq!(status["name"], "jobs/eu");
+    assert_eq!(status["owner"], "a");
+    assert_eq!(status["role"], "leader");
+    assert_eq!(status["is_leader"], true);
     let token = leader.server.get("/v1/token");
     assert_eq!(token.header("fencing-token"), Some(status["fencing_token"].to_string().as_str()));
+
+    // Both processes describe the same leader.
     let acquired_at = status["leader"]["acquired_at"].as_str().unwrap();
     for replica in [&leader, &follower] {
         assert_eq!(replica.server.get("/v1/leader/address").header("location"), Some("http://a.example:8080"));
         assert_eq!(replica.server.get("/").json()["name"], "a");
         assert_eq!(history_with(replica, "jobs/eu", "a")["terms"][0]["acquired_at"], acquired_at);
     }
-    assert!(leader.server.get("/metrics").body.contains("leader_election_master_status"));
+    assert_contains(leader.server.get("/metrics").body, "leader_election_master_status");
 
+    // The follower pauses first, so that nobody takes over.
     for replica in [&follower, &leader] {
-        assert_eq!(replica.server.post("/v1/pause").status, 202);
+        assert_status(&replica.server.post("/v1/pause"), 202);
     }
     for replica in [&follower, &leader] {
         replica.wait_for_status("/v1/leader/address", 503);
-        check_all(replica, 2);
+        assert_paths_match_role(replica, Role::FollowerWithoutLeader);
     }
 }
 
 #[test]
 fn guide_has_all_paths() {
     let guide = include_str!("../../HTTP.md");
-    for (path, [leader, ..]) in PATHS.iter().filter(|(_, [leader, ..])| *leader != 404) {
-        let path = path.split('?').next().unwrap().replace("jobs/eu", "{name}");
-        let is_listed = [format!("`{path}`"), format!("`{path}?"), format!("`POST {path}`")]
-            .iter()
-            .any(|text| guide.contains(text));
-        assert!(is_listed, "{path} with status {leader}");
+    let existing_paths = PATHS.iter().filter(|(_, statuses)| statuses[Role::Leader as usize] != 404);
+
+    for (path_and_query, _) in existing_paths {
+        let path = path_and_query.split('?').next().unwrap().replace("jobs/eu", "{name}");
+        let spellings = [format!("`{path}`"), format!("`{path}?"), format!("`POST {path}`")];
+        assert!(spellings.iter().any(|spelling| guide.contains(spelling)), "HTTP.md does not list {path}");
     }
 }
 
@@ -111,6 +137,7 @@ fn guide_has_all_paths() {
 fn several_elections_need_a_name() {
     let place = Place::new();
     let replica = place.serve("a", &["--name", "x", "--name", "y"]);
+
     for path in ["/", "/leader", "/follower", "/v1/status", "/v1/token", "/v1/leader/address"] {
         assert_eq!(replica.server.get(path).status, 400, "{path}");
     }
@@ -126,9 +153,12 @@ fn restarted_process_does_not_report_the_term_of_its_namesake() {
     let place = Place::new();
     let first = place.serve("pod", &["--name", "jobs"]);
     first.wait_for_status("/leader", 200);
+
     let second = place.serve_on_port("pod", &["serve", "--name", "jobs", "--listen", "127.0.0.1:0"]);
     second.wait_for_status("/follower", 200);
-    assert_eq!([first, second].each_ref().map(|it| it.server.get("/").json()["name"].clone()), ["pod", ""]);
+
+    assert_eq!(first.server.get("/").json()["name"], "pod");
+    assert_eq!(second.server.get("/").json()["name"], "");
 }
 
 #[test]
@@ -136,17 +166,20 @@ fn leader_needs_a_running_command() {
     let place = Place::new();
     let options = ["run", "--name", "jobs", "--http", "127.0.0.1:0", "--", "sleep", "1000"];
     let replica = place.serve_on_port("a", &options);
-    let child = || {
+    // A response with status 200 must name the command's process.
+    let leading_command = || {
         let response = replica.server.get("/leader");
         let pid = response.json()["child"]["pid"].as_i64();
         (response.status == 200).then(|| Pid::from_raw(pid.unwrap().try_into().unwrap()).unwrap())
     };
-    let first = wait_for("the command", child);
+    let first = wait_for("the command", leading_command);
+
     kill_process(first, Signal::KILL).unwrap();
-    wait_for("the end of the command", || test_kill_process(first).is_err().then_some(()));
-    // The supervisor learns it from the guard.
-    wait_for("the end of the term", || (child() != Some(first)).then_some(()));
-    let second = wait_for("the next term", child);
+    wait_until("the end of the command", || test_kill_process(first).is_err());
+
+    // The supervisor learns of the command's end a moment later, from the guard.
+    wait_until("the end of the term", || leading_command() != Some(first));
+    let second = wait_for("the next term", leading_command);
     assert_ne!(first, second);
     assert_eq!(replica.server.get("/v1/status").json()["child"]["starts"], 2);
 }
@@ -154,21 +187,23 @@ fn leader_needs_a_running_command() {
 #[test]
 fn sigterm_hands_off_and_removes_the_socket() {
     let place = Place::new();
-    let start = |name: &str| place.serve(name, &["--name", "jobs", "--drain", "0s"]);
+    let start = |owner: &str| place.serve(owner, &["--name", "jobs", "--drain", "0s"]);
     let mut leader = start("a");
     leader.wait_for_status("/leader", 200);
     let follower = start("b");
+
     leader.signal(Signal::TERM);
-    assert_eq!(leader.ended().code(), Some(0));
-    assert!(!place.path().join("a.sock").exists());
+
+    assert_eq!(leader.code(), 0);
+    assert!(!place.path().join("a.sock").exists(), "the socket outlasts its server");
     follower.wait_for_status("/leader", 200);
     assert_eq!(history_with(&follower, "jobs", "b")["terms"][1]["owner"], "a");
-    // A process that starts later learns it from the table.
-    let late = start("c");
-    let past = wait_for("the history", || {
-        let history = history_with(&late, "jobs", "b");
-        (!history["terms"][1].is_null()).then(|| history["terms"][1].clone())
-    });
-    assert_eq!((&past["owner"], &past["end_reason"]), (&"a".into(), &"shut_down".into()), "{past}");
-    assert!(past["ended_ms_ago"].is_u64() && past["release"] == "released", "{past}");
+
+    // A process that starts later reads the first term from the table.
+    let latecomer = start("c");
+    let first_term = wait_for("the history", || history_with(&latecomer, "jobs", "b")["terms"].get(1).cloned());
+    assert_eq!(first_term["owner"], "a", "{first_term}");
+    assert_eq!(first_term["end_reason"], "shut_down", "{first_term}");
+    assert_eq!(first_term["release"], "released", "{first_term}");
+    assert!(first_term["ended_ms_ago"].is_u64(), "{first_term}");
 }

@@ -4,23 +4,26 @@ use std::process::Command;
 use std::time::Duration;
 
 use dynamo_elector::Embedded;
-use dynamo_elector_rig::cli::{self, Place, finish, program, wait_until};
+use dynamo_elector_rig::cli::{self, Place, finish, program};
 use dynamo_elector_rig::server::{Faults, Server};
 
-/// In milliseconds. They end during the read, during the claim, and after both.
-const WAITS: [u32; 7] = [0, 1, 50, 150, 250, 350, 700];
+use crate::support::{put_lock_of_dead_holder, wait_until_ready};
 
-/// A table that is 200 ms away.
-struct Distant {
+const ONE_WAY_DELAY: Duration = Duration::from_millis(100);
+/// These waits end during the read of the record, during the claim, and after both.
+const WAITS_MS: [u32; 7] = [0, 1, 50, 150, 250, 350, 700];
+
+/// A table behind a slow network.
+struct DistantTable {
     server: Server,
     place: Place,
 }
 
-impl Distant {
+impl DistantTable {
     fn start() -> Self {
         let place = Place::with_table();
-        let (server, delay) = (Server::of(&Embedded::open(place.file()).unwrap()), Duration::from_millis(100));
-        server.set_faults(Faults { request_delay: delay, response_delay: delay, ..Faults::default() });
+        let server = Server::of(&Embedded::open(place.file()).unwrap());
+        server.set_faults(Faults { request_delay: ONE_WAY_DELAY, response_delay: ONE_WAY_DELAY, ..Faults::default() });
         Self { server, place }
     }
 
@@ -32,16 +35,19 @@ impl Distant {
         command
     }
 
-    /// For each wait at the same time: a lock without a record, a released one, and one whose holder is dead.
-    fn for_each_lock(&self, take: impl Fn(&str, u32) + Sync) {
+    /// Calls `take_and_release` with a name and a wait: for a lock without a record, for a released lock, and for a lock
+    /// whose holder is dead. The different waits run concurrently.
+    fn for_each_lock(&self, take_and_release: &(impl Fn(&str, u32) + Sync)) {
         std::thread::scope(|scope| {
-            for wait in WAITS {
-                let (dead, take) = (format!("dead-{wait}"), &take);
-                let record =
-                    [("key", &*dead), ("ownerName", "dead"), ("leaseDuration", "2s"), ("recordVersionNumber", "v")];
-                tokio::runtime::Runtime::new().unwrap().block_on(self.place.put_texts(&record));
-                let free = format!("free-{wait}");
-                scope.spawn(move || [&free, &free, &dead].into_iter().for_each(|name| take(name, wait)));
+            for wait_ms in WAITS_MS {
+                let free = format!("free-{wait_ms}");
+                let dead = format!("dead-{wait_ms}");
+                put_lock_of_dead_holder(&self.place, &dead, "2s");
+                scope.spawn(move || {
+                    for name in [&free, &free, &dead] {
+                        take_and_release(name, wait_ms);
+                    }
+                });
             }
         });
     }
@@ -49,12 +55,13 @@ impl Distant {
 
 #[test]
 fn short_wait_of_a_client_gets_a_free_or_dead_lock() {
-    let table = Distant::start();
+    let table = DistantTable::start();
     let _sidecar = table.place.logged(table.command("serve --for-clients * --listen unix:s"));
     let server = cli::Server::Unix(table.place.path().join("s"));
-    wait_until("the sidecar", || server.send("GET /readyz", "").is_ok_and(|ready| ready.status == 200));
-    table.for_each_lock(|name, wait| {
-        let granted = server.post(&format!("/v1/locks?name={name}&wait={wait}ms"));
+    wait_until_ready(&server);
+
+    table.for_each_lock(&|name, wait_ms| {
+        let granted = server.post(&format!("/v1/locks?name={name}&wait={wait_ms}ms"));
         assert_eq!(granted.status, 201, "{name}: {granted:?}");
         server.send(&format!("DELETE {}", granted.header("location").unwrap()), "").unwrap();
     });
@@ -62,6 +69,9 @@ fn short_wait_of_a_client_gets_a_free_or_dead_lock() {
 
 #[test]
 fn short_wait_of_the_command_line_gets_a_free_or_dead_lock() {
-    let table = Distant::start();
-    table.for_each_lock(|name, wait| _ = finish(table.command(&format!("lock {name} --wait {wait}ms -- true"))).ok());
+    let table = DistantTable::start();
+
+    table.for_each_lock(&|name, wait_ms| {
+        finish(table.command(&format!("lock {name} --wait {wait_ms}ms -- true"))).ok();
+    });
 }

@@ -1,4 +1,4 @@
-//! One table of operators' requests, which must end alike on the command line, over HTTP, on the pages and in `top`.
+//! An operator's request must end alike on each surface: the command line, the HTTP API, the pages and `top`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::{Place, Running, Server, start_on_terminal, wait_until};
 
+use crate::support::assert_status;
+
+/// The state of the election before the request. The holder is `web-1`, and a standby is `web-2`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Situation {
     Standby,
@@ -25,53 +28,114 @@ enum Surface {
     Top,
 }
 
-/// A situation, a request, its outcome, and a part of its message. `web-1` leads, and a transfer names `web-2`.
-type Case = (Situation, &'static str, &'static str, &'static str);
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Request {
+    HandOff,
+    Resign,
+    /// A transfer to `web-2`.
+    Transfer,
+    Pause,
+    Resume,
+}
+
+impl Request {
+    fn verb(self) -> &'static str {
+        match self {
+            Self::HandOff => "hand-off",
+            Self::Resign => "resign",
+            Self::Transfer => "transfer",
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Done,
+    InProgress,
+    Overtaken,
+    Refused,
+}
+
+impl Outcome {
+    fn json_field(self) -> &'static str {
+        match self {
+            Self::Done => r#""outcome":"done""#,
+            Self::InProgress => r#""outcome":"in_progress""#,
+            Self::Overtaken => r#""outcome":"overtaken""#,
+            Self::Refused => r#""outcome":"refused""#,
+        }
+    }
+
+    fn exit_status(self) -> i32 {
+        match self {
+            Self::Done => 0,
+            Self::Overtaken | Self::Refused => 1,
+            Self::InProgress => 2,
+        }
+    }
+
+    /// The words for the outcome on the pages and in `top`.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Done => "Done: ",
+            Self::InProgress => "In progress: ",
+            Self::Overtaken => "Not done: ",
+            Self::Refused => "Refused: ",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Case {
+    situation: Situation,
+    request: Request,
+    outcome: Outcome,
+    /// A part of the message that explains the outcome.
+    message: &'static str,
+}
+
+const fn case(situation: Situation, request: Request, outcome: Outcome, message: &'static str) -> Case {
+    Case { situation, request, outcome, message }
+}
 
 const CASES: [Case; 25] = [
-    (Situation::DeadLeader, "hand-off", "in_progress", "web-1 sends no heartbeats"),
-    (Situation::DeadLeader, "resign", "in_progress", "web-1 sends no heartbeats"),
-    (Situation::DeadLeader, "transfer", "refused", "web-2 did not accept"),
-    (Situation::DeadLeader, "pause", "done", "the lease of web-1 has expired"),
-    (Situation::DeadLeader, "resume", "done", "not paused"),
-    (Situation::LongDrain, "hand-off", "in_progress", "its work has not stopped yet"),
-    (Situation::LongDrain, "resign", "in_progress", "its work has not stopped yet"),
-    (Situation::LongDrain, "transfer", "in_progress", "its work has not stopped yet"),
-    (Situation::LongDrain, "pause", "in_progress", "the work of web-1 has not stopped yet"),
-    (Situation::LongDrain, "resume", "done", "not paused"),
-    (Situation::Alone, "hand-off", "overtaken", "web-1 leads again"),
-    (Situation::Alone, "resign", "done", "web-1 leads, fencing token 2"),
-    (Situation::Alone, "transfer", "refused", "web-2 did not accept"),
-    (Situation::Alone, "pause", "done", "web-1 has stopped its work"),
-    (Situation::Alone, "resume", "done", "not paused"),
-    (Situation::Standby, "hand-off", "done", "web-2 leads, fencing token 2"),
-    (Situation::Standby, "resign", "done", "web-2 leads, fencing token 2"),
-    (Situation::Standby, "transfer", "done", "web-2 leads, fencing token 2"),
-    (Situation::Standby, "pause", "done", "web-1 has stopped its work"),
-    (Situation::Standby, "resume", "done", "not paused"),
-    (Situation::PlainLock, "hand-off", "refused", "as a plain lock, and ignores"),
-    (Situation::PlainLock, "resign", "refused", "as a plain lock, and ignores"),
-    (Situation::PlainLock, "transfer", "refused", "as a plain lock, and ignores"),
-    (Situation::PlainLock, "pause", "refused", "web-1 holds a plain lock"),
-    (Situation::PlainLock, "resume", "done", "not paused"),
-];
-
-/// Each outcome, its exit status, and the words for it on the pages and in `top`.
-const RENDERINGS: [(&str, i32, &str); 4] = [
-    ("done", 0, "Done: "),
-    ("in_progress", 2, "In progress: "),
-    ("overtaken", 1, "Not done: "),
-    ("refused", 1, "Refused: "),
+    case(Situation::DeadLeader, Request::HandOff, Outcome::InProgress, "web-1 sends no heartbeats"),
+    case(Situation::DeadLeader, Request::Resign, Outcome::InProgress, "web-1 sends no heartbeats"),
+    case(Situation::DeadLeader, Request::Transfer, Outcome::Refused, "web-2 did not accept"),
+    case(Situation::DeadLeader, Request::Pause, Outcome::Done, "the lease of web-1 has expired"),
+    case(Situation::DeadLeader, Request::Resume, Outcome::Done, "not paused"),
+    case(Situation::LongDrain, Request::HandOff, Outcome::InProgress, "its work has not stopped yet"),
+    case(Situation::LongDrain, Request::Resign, Outcome::InProgress, "its work has not stopped yet"),
+    case(Situation::LongDrain, Request::Transfer, Outcome::InProgress, "its work has not stopped yet"),
+    case(Situation::LongDrain, Request::Pause, Outcome::InProgress, "the work of web-1 has not stopped yet"),
+    case(Situation::LongDrain, Request::Resume, Outcome::Done, "not paused"),
+    case(Situation::Alone, Request::HandOff, Outcome::Overtaken, "web-1 leads again"),
+    case(Situation::Alone, Request::Resign, Outcome::Done, "web-1 leads, fencing token 2"),
+    case(Situation::Alone, Request::Transfer, Outcome::Refused, "web-2 did not accept"),
+    case(Situation::Alone, Request::Pause, Outcome::Done, "web-1 has stopped its work"),
+    case(Situation::Alone, Request::Resume, Outcome::Done, "not paused"),
+    case(Situation::Standby, Request::HandOff, Outcome::Done, "web-2 leads, fencing token 2"),
+    case(Situation::Standby, Request::Resign, Outcome::Done, "web-2 leads, fencing token 2"),
+    case(Situation::Standby, Request::Transfer, Outcome::Done, "web-2 leads, fencing token 2"),
+    case(Situation::Standby, Request::Pause, Outcome::Done, "web-1 has stopped its work"),
+    case(Situation::Standby, Request::Resume, Outcome::Done, "not paused"),
+    case(Situation::PlainLock, Request::HandOff, Outcome::Refused, "as a plain lock, and ignores"),
+    case(Situation::PlainLock, Request::Resign, Outcome::Refused, "as a plain lock, and ignores"),
+    case(Situation::PlainLock, Request::Transfer, Outcome::Refused, "as a plain lock, and ignores"),
+    case(Situation::PlainLock, Request::Pause, Outcome::Refused, "web-1 holds a plain lock"),
+    case(Situation::PlainLock, Request::Resume, Outcome::Done, "not paused"),
 ];
 
 const CONCURRENT_TRIALS: usize = 12;
 
-fn is_offered(surface: Surface, (situation, request, ..): Case) -> bool {
-    match request {
-        "resign" => surface == Surface::Verb,
-        "transfer" => surface != Surface::Top,
-        "hand-off" => surface != Surface::Top || situation != Situation::PlainLock,
-        _ => true,
+fn is_offered(surface: Surface, case: Case) -> bool {
+    match case.request {
+        Request::Resign => surface == Surface::Verb,
+        Request::Transfer => surface != Surface::Top,
+        Request::HandOff => surface != Surface::Top || case.situation != Situation::PlainLock,
+        Request::Pause | Request::Resume => true,
     }
 }
 
@@ -81,24 +145,27 @@ fn each_request_has_the_same_outcome_on_every_surface() {
     let surfaces = [Surface::Verb, Surface::Http, Surface::Page, Surface::Top];
     let trials = CASES.into_iter().flat_map(|case| surfaces.map(|surface| (surface, case)));
     let queue = Mutex::new(trials.filter(|(surface, case)| is_offered(*surface, *case)));
-    let next = || queue.lock().unwrap().next();
+    let next_trial = || queue.lock().unwrap().next();
 
     let failures = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..CONCURRENT_TRIALS {
             scope.spawn(|| {
-                while let Some((surface, case)) = next() {
-                    if let Err(seen) = Trial::start(case).check(surface) {
-                        failures.lock().unwrap().push(format!("{surface:?} {case:?}: {seen}"));
+                while let Some((surface, case)) = next_trial() {
+                    if let Err(shown) = Trial::start(case).check(surface) {
+                        failures.lock().unwrap().push(format!("{surface:?} {case:?}: {shown}"));
                     }
                 }
             });
         }
     });
+
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
+/// The processes of one case. Each check sends the request through one surface. If the surface does not show the expected
+/// outcome and message, the check returns what the surface has shown.
 struct Trial {
     case: Case,
     holder: Option<Running>,
@@ -108,102 +175,114 @@ struct Trial {
 
 impl Trial {
     fn start(case: Case) -> Self {
-        let (situation, request, ..) = case;
         let place = Place::new();
         place.write("token", "secret");
         place.write("work", "echo >> started; exec sleep 600");
         place.write("stubborn", "trap '' TERM; . ./work");
 
-        let verb = match situation {
+        let line = match case.situation {
             Situation::Standby | Situation::Alone => "run e -- sh work",
             // `serve` has no guard that would release its lease.
             Situation::DeadLeader => "serve e --listen unix:leader --on-elected echo>>started",
             Situation::PlainLock => "lock e -- sh work",
             Situation::LongDrain => "run e --stop-timeout 10m -- sh stubborn",
         };
-        let holder = Some(Running::start(place.command(&format!("--quiet --lease 6s --owner web-1 {verb}"))));
+        let holder = Running::start(place.command(&format!("--quiet --lease 6s --owner web-1 {line}")));
         place.wait_for_line("started", "");
 
         let mut standby = None;
-        if matches!(situation, Situation::Standby | Situation::LongDrain) {
+        if matches!(case.situation, Situation::Standby | Situation::LongDrain) {
             standby = Some(place.follow(&["--owner", "web-2"], "sleep 600"));
         }
-        if request == "resume" {
+        if case.request == Request::Resume {
             place.run("pause e --yes --keep-leader").ok();
         }
-        Self { case, holder, _standby: standby, place }
+        Self { case, holder: Some(holder), _standby: standby, place }
     }
 
-    /// The leader dies when the surface is ready, because the pages and `top` offer no handoff after its lease.
-    fn kill_dead_leader(&mut self) {
-        if self.case.0 == Situation::DeadLeader {
+    /// Each check calls this only when its surface is ready, because the pages and `top` offer no handoff once the lease
+    /// has expired.
+    fn kill_leader_if_case_needs_it(&mut self) {
+        if self.case.situation == Situation::DeadLeader {
             self.holder = None;
         }
     }
 
     fn check(mut self, surface: Surface) -> Result<(), String> {
-        let (_, request, outcome, _) = self.case;
-        let (_, code, words) = RENDERINGS.into_iter().find(|(name, ..)| *name == outcome).unwrap();
-        let field = format!(r#""outcome":"{outcome}""#);
-        let server = Server::Unix(self.place.path().join("socket"));
-
         match surface {
-            Surface::Verb => self.check_verb(&field, code),
-            Surface::Http => {
-                let other = self.place.serve("other", &["other"]);
-                self.kill_dead_leader();
-                let accepted = other.server.post(&format!("/v1/operator/{request}?name=e&by=ada&to=web-2"));
-                self.expect(&field, || other.server.get(accepted.header("location").unwrap()).body)
-            }
-            Surface::Page => {
-                let _ui = self.place.logged(self.place.command("ui --listen unix:socket --api-token-file token"));
-                let form = || server.send(&format!("GET /ui/operate?do={request}&name=e"), "");
-                wait_until("the form", || form().is_ok_and(|form| form.body.contains(r#"name="term" value="1""#)));
-                self.kill_dead_leader();
-                let fields = format!("do={request}&name=e&term=1&by=ada&to=web-2&token=secret");
-                assert_eq!(server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", &fields).status, 303);
-                self.expect(words, || {
-                    let page = server.get("/ui/election?name=e").body;
-                    // A page without the notice is read again.
-                    let from_notice = page.split("id=\"request-").nth(1).unwrap_or_default();
-                    from_notice.split("</p>").next().unwrap().to_owned()
-                })
-            }
-            Surface::Top => {
-                let (_top, terminal) = start_on_terminal(self.place.command("top"));
-                let mut screen = Screen { terminal, output: Vec::new() };
-                let ready = if request == "resume" { "Paused by" } else { "web-1" };
-                wait_until("the election", || screen.text().contains(ready));
-                self.kill_dead_leader();
-                write!(screen.terminal, "{}y", &request[..1]).unwrap();
-                self.expect(words, || screen.text())
-            }
+            Surface::Verb => self.check_verb(),
+            Surface::Http => self.check_http(),
+            Surface::Page => self.check_page(),
+            Surface::Top => self.check_top(),
         }
     }
 
-    fn check_verb(mut self, field: &str, code: i32) -> Result<(), String> {
-        let (_, request, outcome, message) = self.case;
+    fn check_verb(&mut self) -> Result<(), String> {
+        let Case { request, outcome, message, .. } = self.case;
         let options = match request {
-            "transfer" => "--to web-2",
-            "pause" => "--yes",
+            Request::Transfer => "--to web-2",
+            Request::Pause => "--yes",
             _ => "",
         };
-        let limit = if outcome == "in_progress" { "--wait 8s" } else { "" };
+        let time_limit = if outcome == Outcome::InProgress { "--wait 8s" } else { "" };
+        self.kill_leader_if_case_needs_it();
 
-        self.kill_dead_leader();
-        let done = self.place.run(&format!("{request} e --json {options} {limit}"));
-        if done.code == code && done.stdout.contains(field) && done.stdout.contains(message) {
-            return Ok(());
-        }
-        Err(format!("{done:?}"))
+        let done = self.place.run(&format!("{} e --json {options} {time_limit}", request.verb()));
+
+        let has_outcome = done.code == outcome.exit_status() && done.stdout.contains(outcome.json_field());
+        if has_outcome && done.stdout.contains(message) { Ok(()) } else { Err(format!("{done:?}")) }
     }
 
-    /// Waits until a surface shows the outcome and the message. Otherwise returns what it showed last.
-    fn expect(&self, outcome: &str, mut read: impl FnMut() -> String) -> Result<(), String> {
+    fn check_http(&mut self) -> Result<(), String> {
+        let outsider = self.place.serve("other", &["other"]);
+        self.kill_leader_if_case_needs_it();
+
+        let verb = self.case.request.verb();
+        let accepted = outsider.server.post(&format!("/v1/operator/{verb}?name=e&by=ada&to=web-2"));
+
+        let report_path = accepted.header("location").unwrap();
+        self.wait_for_outcome(self.case.outcome.json_field(), || outsider.server.get(report_path).body)
+    }
+
+    fn check_page(&mut self) -> Result<(), String> {
+        let verb = self.case.request.verb();
+        let _ui = self.place.logged(self.place.command("ui --listen unix:socket --api-token-file token"));
+        let server = Server::Unix(self.place.path().join("socket"));
+        let form = || server.send(&format!("GET /ui/operate?do={verb}&name=e"), "");
+        wait_until("the form", || form().is_ok_and(|form| form.body.contains(r#"name="term" value="1""#)));
+        self.kill_leader_if_case_needs_it();
+
+        let fields = format!("do={verb}&name=e&term=1&by=ada&to=web-2&token=secret");
+        assert_status(&server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", &fields), 303);
+
+        self.wait_for_outcome(self.case.outcome.label(), || {
+            let page = server.get("/ui/election?name=e").body;
+            // The page may not have the notice about the request yet.
+            let from_notice = page.split("id=\"request-").nth(1).unwrap_or_default();
+            from_notice.split("</p>").next().unwrap().to_owned()
+        })
+    }
+
+    fn check_top(&mut self) -> Result<(), String> {
+        let (_top, terminal) = start_on_terminal(self.place.command("top"));
+        let mut screen = Screen { terminal, output: Vec::new() };
+        let text_when_ready = if self.case.request == Request::Resume { "Paused by" } else { "web-1" };
+        wait_until("the election", || screen.text().contains(text_when_ready));
+        self.kill_leader_if_case_needs_it();
+
+        // The key for a request is the first letter of its verb, and `y` confirms the request.
+        let key = &self.case.request.verb()[..1];
+        write!(screen.terminal, "{key}y").unwrap();
+
+        self.wait_for_outcome(self.case.outcome.label(), || screen.text())
+    }
+
+    /// Waits until a surface shows the outcome and the message. Otherwise returns what the surface showed last.
+    fn wait_for_outcome(&self, outcome: &str, mut read_surface: impl FnMut() -> String) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            let shown = read();
-            if shown.contains(outcome) && shown.contains(self.case.3) {
+            let shown = read_surface();
+            if shown.contains(outcome) && shown.contains(self.case.message) {
                 return Ok(());
             }
             if began.elapsed() > Duration::from_secs(30) {
@@ -214,25 +293,29 @@ impl Trial {
     }
 }
 
+/// The terminal of `top`, and all that `top` has written to it.
 struct Screen {
     terminal: File,
     output: Vec<u8>,
 }
 
 impl Screen {
-    /// The words on the screen. `top` writes only the cells that change, so this replays its cursor movements.
+    /// The words on the screen. `top` writes only the cells that change, so this function replays the cursor movements.
     fn text(&mut self) -> String {
         _ = self.terminal.read_to_end(&mut self.output);
+
         let mut cells = [[' '; 100]; 25];
         let mut row = 0;
         let mut column = 0;
-        for sequence in String::from_utf8_lossy(&self.output).split("\x1b[").skip(1) {
-            let Some(end) = sequence.find(|c: char| c.is_ascii_alphabetic()) else { break };
-            if let Some(position) = sequence[..=end].strip_suffix('H').and_then(|text| text.split_once(';')) {
-                row = position.0.parse().unwrap();
-                column = position.1.parse().unwrap();
+        // An escape sequence ends with a letter, and text may follow. The sequence `ROW;COLUMNH` moves the cursor.
+        for part in String::from_utf8_lossy(&self.output).split("\x1b[").skip(1) {
+            let Some(letter) = part.find(|character: char| character.is_ascii_alphabetic()) else { break };
+            let (sequence, text) = part.split_at(letter + 1);
+            if let Some((new_row, new_column)) = sequence.strip_suffix('H').and_then(|cursor| cursor.split_once(';')) {
+                row = new_row.parse().unwrap();
+                column = new_column.parse().unwrap();
             }
-            for character in sequence[end + 1..].chars() {
+            for character in text.chars() {
                 cells[row][column] = character;
                 column += 1;
             }

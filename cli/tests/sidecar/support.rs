@@ -1,0 +1,35 @@
+//! Checks and set-up that several modules of this suite share.
+
+use std::time::{Duration, Instant};
+
+use dynamo_elector_rig::cli::{Place, Response, Server, wait_until};
+
+#[track_caller]
+pub(crate) fn assert_status(response: &Response, status: u16) {
+    assert_eq!(response.status, status, "{response:?}");
+}
+
+/// Waits until a server that may not listen yet reports that it is ready.
+#[track_caller]
+pub(crate) fn wait_until_ready(server: &Server) {
+    wait_until("a ready server", || server.send("GET /readyz", "").is_ok_and(|response| response.status == 200));
+}
+
+/// The end of a response's promise: a client may act until `valid_for_ms` after it has sent the request.
+#[track_caller]
+pub(crate) fn end_of_promise(sent_at: Instant, response: &Response) -> Instant {
+    sent_at + Duration::from_millis(response.json()["valid_for_ms"].as_u64().unwrap())
+}
+
+#[track_caller]
+pub(crate) fn assert_promise_is_over(promised_until: Instant) {
+    let now = Instant::now();
+    assert!(now > promised_until, "{:?} of the promise remain", promised_until - now);
+}
+
+/// Writes the record of a lock whose holder sends no heartbeats. The record's version contains no time, so the holder
+/// looks dead from the start.
+pub(crate) fn put_lock_of_dead_holder(place: &Place, name: &str, lease: &str) {
+    let record = [("key", name), ("ownerName", "dead"), ("leaseDuration", lease), ("recordVersionNumber", "v")];
+    tokio::runtime::Runtime::new().unwrap().block_on(place.put_texts(&record));
+}
