@@ -1,15 +1,20 @@
-//! Many jobs that are due together, whose processes are started ahead of their time.
+//! Many jobs that are due together. For each of them, `cron` starts a *spare* ahead of time: a guard with a child that
+//! waits to become the job's command.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use dynamo_elector::schedule::ScheduleAdmin;
 use dynamo_elector::{Embedded, LockClient, Timing};
+use dynamo_elector_rig::checks::assert_lacks;
 use dynamo_elector_rig::cli::{Place, Running, children, descendants, outlive, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
+use crate::exit;
+use crate::support::{command_line, output, parse_pid, signal_all, signal_survivors};
+
 const JOBS: usize = 8;
 
-/// Takes one job after the other, because concurrent operators would compete for the schedule's record.
+/// Operates on one job after the other, because concurrent operators would compete for the schedule's record.
 fn for_each_job(place: &Place, action: impl AsyncFn(&ScheduleAdmin, &str)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let engine = Embedded::open(place.file()).unwrap();
@@ -21,92 +26,119 @@ fn for_each_job(place: &Place, action: impl AsyncFn(&ScheduleAdmin, &str)) {
     });
 }
 
-/// Paused jobs keep their spares. Returns the processes that wait to become commands.
-fn parked() -> (Place, Running, Vec<Pid>) {
-    let place = Place::new();
+/// All jobs have the same times, and each job has its own value of the variable `A`.
+fn write_crontab(place: &Place, times: &str) {
     let command = "cat; echo $$ $JOB_RUN_ID $JOB_ATTEMPT $ELECTION_FENCING_TOKEN $A | tee -a log";
-    let write = |times: &str| {
-        let lines = (0..JOBS).map(|job| format!("A=a{job}\n#: name=j{job}\n{times} {command}\n"));
-        place.write("crontab", &lines.collect::<String>());
-    };
-    write("@manually");
-    let cron = place.cron(&[]);
-    wait_until("the jobs", || place.run("jobs e list").stdout.contains(&format!("j{}", JOBS - 1)));
-    for_each_job(&place, async |admin, job| admin.pause(job, "operator", "test").await.unwrap());
-    for_each_job(&place, async |admin, job| admin.wait_until_paused(job).await.unwrap());
-    write("@every 1s");
-    cron.signal(Signal::HUP);
-    let is_parked = |pid: &Pid| {
-        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|words| words.contains("\"is_parked\":true"))
-    };
-    let waiting = wait_for("the spares", || {
-        let waiting: Vec<Pid> = children(cron.pid()).into_iter().flat_map(children).filter(is_parked).collect();
-        (waiting.len() == JOBS).then_some(waiting)
-    });
-    assert!(place.lines("log").is_empty(), "a command has run without a run");
-    (place, cron, waiting)
+    let crontab: String = (0..JOBS).map(|job| format!("A=a{job}\n#: name=j{job}\n{times} {command}\n")).collect();
+    place.write("crontab", &crontab);
 }
 
-/// Returns the process id of each job's first run.
-fn resume(place: &Place) -> BTreeSet<i32> {
-    for_each_job(place, async |admin, job| assert!(admin.resume(job).await.unwrap()));
-    let first_run = |job| {
+/// Starts `cron` with paused jobs, which keep their spares. Also returns the processes that wait to become commands.
+fn start_with_spares() -> (Place, Running, Vec<Pid>) {
+    // The jobs get their times only when they are paused, so that none of them runs.
+    let place = Place::new();
+    write_crontab(&place, "@manually");
+    let cron = place.cron(&[]);
+    let last_job = format!("j{}", JOBS - 1);
+    wait_until("the jobs", || place.run("jobs e list").stdout.contains(&last_job));
+    for_each_job(&place, async |admin, job| admin.pause(job, "operator", "test").await.unwrap());
+    for_each_job(&place, async |admin, job| admin.wait_until_paused(job).await.unwrap());
+    write_crontab(&place, "@every 1s");
+    cron.signal(Signal::HUP);
+
+    let is_parked = |pid: &Pid| command_line(*pid).contains(r#""is_parked":true"#);
+    let parked = wait_for("the spares", || {
+        let guards = children(cron.pid());
+        let parked: Vec<Pid> = guards.into_iter().flat_map(children).filter(is_parked).collect();
+        (parked.len() == JOBS).then_some(parked)
+    });
+    assert_no_command_has_run(&place);
+    (place, cron, parked)
+}
+
+#[track_caller]
+fn assert_no_command_has_run(place: &Place) {
+    let runs = place.lines("log");
+    assert!(runs.is_empty(), "the command of a paused job has run: {runs:?}");
+}
+
+/// Resumes all jobs, and checks the variables and the output of each job's first run. Returns the processes of those runs.
+fn resume_and_check_runs(place: &Place) -> HashSet<Pid> {
+    for_each_job(place, async |admin, job| assert!(admin.resume(job).await.unwrap(), "{job} was not paused"));
+
+    let mut pids = HashSet::new();
+    for job in 0..JOBS {
         let line = place.wait_for_line("log", &format!(" j{job}@"));
+        // The run's ID ends with a time in UTC. The attempt, the fencing token and `A` follow.
         assert!(line.ends_with(&format!("Z 1 1 a{job}")), "{line}");
         place.wait_for_line("output", &format!("j{job}: {line}"));
-        line.split(' ').next().unwrap().parse().unwrap()
-    };
-    (0..JOBS).map(first_run).collect()
+        pids.insert(parse_pid(line.split(' ').next().unwrap()));
+    }
+    pids
 }
 
 #[test]
 fn run_uses_its_spare_and_has_its_own_variables() {
-    let (place, _cron, waiting) = parked();
-    assert_eq!(resume(&place), waiting.iter().map(|pid| pid.as_raw_nonzero().get()).collect());
+    let (place, _cron, parked) = start_with_spares();
+
+    let commands = resume_and_check_runs(&place);
+
+    assert_eq!(commands, HashSet::from_iter(parked));
 }
 
 #[test]
 fn run_whose_spare_was_killed_starts_anew() {
-    let (place, cron, waiting) = parked();
-    // The guards have no time to notice it.
+    let (place, cron, parked) = start_with_spares();
     let guards = children(cron.pid());
-    // Until a guard has replaced its stdin, it keeps the pipe of its spare open.
+    // Until a guard has replaced its stdin, it keeps the pipe of its child open.
     let stdin = |pid: &Pid| std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap();
     wait_until("the guards", || guards.iter().all(|pid| stdin(pid).to_string_lossy().starts_with("socket:")));
-    guards.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
-    outlive(&waiting, || waiting.iter().for_each(|pid| kill_process(*pid, Signal::KILL).unwrap()));
-    resume(&place);
-    guards.iter().for_each(|pid| _ = kill_process(*pid, Signal::CONT));
-    assert!(!place.lines("output").concat().contains("code=137"), "{:#?}", place.lines("output"));
+
+    // The guards are suspended, so they can't report the death of their children before the runs start.
+    signal_all(&guards, Signal::STOP);
+    outlive(&parked, || signal_all(&parked, Signal::KILL));
+    resume_and_check_runs(&place);
+    signal_survivors(&guards, Signal::CONT);
+
+    assert_lacks(output(&place), &format!("code={}", exit::BY_SIGKILL));
 }
 
 #[test]
 fn no_spare_outlives_a_graceful_stop() {
-    let (place, mut cron, _) = parked();
-    let spares = descendants(cron.pid());
+    let (place, mut cron, _) = start_with_spares();
+    let processes = descendants(cron.pid());
+    let slow_guard = processes[0];
+
     // A slow guard delays the exit, but not the release.
-    kill_process(spares[0], Signal::STOP).unwrap();
+    kill_process(slow_guard, Signal::STOP).unwrap();
     cron.signal(Signal::TERM);
     wait_until("the release", || place.state("e") == "released");
-    _ = kill_process(spares[0], Signal::CONT);
+    _ = kill_process(slow_guard, Signal::CONT);
+
     assert_eq!(cron.code(), 0);
-    assert_eq!(spares.into_iter().find(|pid| test_kill_process(*pid).is_ok()), None);
-    assert!(place.lines("log").is_empty());
+    let survivor = processes.into_iter().find(|pid| test_kill_process(*pid).is_ok());
+    assert_eq!(survivor, None);
+    assert_no_command_has_run(&place);
 }
 
 #[test]
 fn spares_of_a_killed_program_run_nothing_and_release_its_lease() {
-    let (place, cron, _) = parked();
+    let (place, cron, _) = start_with_spares();
+
     outlive(&descendants(cron.pid()), || cron.signal(Signal::KILL));
+
     wait_until("the release", || place.state("e") == "released");
-    assert!(place.lines("log").is_empty());
+    assert_no_command_has_run(&place);
 }
 
 #[test]
 fn spares_end_with_their_term_and_their_crontab() {
-    let (place, cron, _) = parked();
+    let (place, cron, _) = start_with_spares();
+
+    // A reload replaces the spares, each of which has two processes.
     outlive(&descendants(cron.pid()), || cron.signal(Signal::HUP));
     wait_until("new spares", || descendants(cron.pid()).len() == 2 * JOBS);
-    outlive(&descendants(cron.pid()), || _ = place.run(&["pause", "e", "--yes"]).ok());
-    assert!(place.lines("log").is_empty());
+
+    outlive(&descendants(cron.pid()), || _ = place.run("pause e --yes").ok());
+    assert_no_command_has_run(&place);
 }

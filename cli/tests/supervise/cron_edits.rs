@@ -1,117 +1,158 @@
-//! Edits of lines without a name, where the leader can only guess which line is which.
+//! Edits of crontab lines that have no name. The leader can only guess which new line is an edit of which old line.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, wait_for, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
+use dynamo_elector_rig::cli::{Place, wait_until};
 use jiff::Timestamp;
 use rustix::process::Signal;
-use serde_json::Value;
 
-use crate::cron_care::{HOOK, UNTIL_GO, job, reload, start};
+use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, start_cron, wait_for_job};
 
-/// The name of the job with this index in the file, once a leader has it.
-fn nth_job(place: &Place, index: usize) -> String {
-    let name = place.run("cron crontab --dry-run --json").json()["jobs"][index]["name"].as_str().unwrap().to_owned();
-    wait_until("the job", || !job(place, &name).is_null());
-    name
-}
-
-fn first_job(place: &Place) -> String {
-    nth_job(place, 0)
-}
-
-/// Lets three more occurrences of the job `clock` run.
-fn pass_time(place: &Place) {
-    let ticks = place.lines("ticks").len();
-    wait_until("three ticks", || place.lines("ticks").len() > ticks + 3);
-}
-
+/// A job whose runs show that the leader has had time to start other jobs.
 const CLOCK: &str = "#: name=clock\n@every 1s echo >> ticks";
+/// The six fields of a time and a year that no test reaches.
+const FAR_FUTURE: &str = "0 0 0 1 1 * 2099";
+const RENAME_WARNING: &str = "is treated as a rename of a removed job";
+
+/// How the leader gets an edited crontab.
+#[derive(Debug, Clone, Copy)]
+enum Deploy {
+    Reload,
+    Restart,
+}
+
+/// Returns the name of the job with this index in the crontab, once a leader has written the job to the table.
+#[track_caller]
+fn job_name(place: &Place, index: usize) -> String {
+    let report = place.run("cron crontab --dry-run --json").json();
+    let name = report["jobs"][index]["name"].as_str().unwrap();
+    wait_for_job(place, name);
+    name.to_owned()
+}
+
+/// Waits for more than three further runs of [`CLOCK`].
+#[track_caller]
+fn pass_time(place: &Place) {
+    let earlier_ticks = place.lines("ticks").len();
+    wait_until("runs of the clock", || place.lines("ticks").len() > earlier_ticks + 3);
+}
+
+/// Each of the lines must begin with the scheduled time of a run.
+#[track_caller]
+fn assert_no_occurrence_repeats(runs: &[String]) {
+    let times: BTreeSet<&str> = runs.iter().filter_map(|run| run.split(' ').next()).collect();
+    assert_eq!(times.len(), runs.len(), "an occurrence has run twice: {runs:?}");
+}
 
 #[test]
 fn line_with_other_times_inherits_nothing_and_the_lost_retry_is_told() {
-    for is_reload in [true, false] {
-        let old = format!("#: retry=100:2s\n@every 1s cd . && echo >> tried && exit 3\n{CLOCK}");
-        let (place, mut cron) = start(&old, &["--on-failure", HOOK]);
-        let old = first_job(&place);
+    let original = format!("#: retry=100:2s\n@every 1s cd . && echo >> tried && exit 3\n{CLOCK}");
+    let edited = format!("#: retry=100:0s\n{FAR_FUTURE} cd . && echo >> invoices\n{CLOCK}");
+    let options = ["--on-failure", REPORT_FAILURE];
+
+    for deploy in [Deploy::Reload, Deploy::Restart] {
+        let _case = case!(deploy);
+        let (place, mut cron) = start_cron(&original, &options);
+        let old_name = job_name(&place, 0);
         place.wait_for_line("tried", "");
-        let new = format!("#: retry=100:0s\n0 0 0 1 1 * 2099 cd . && echo >> invoices\n{CLOCK}");
-        if is_reload {
-            reload(&place, &cron, Signal::HUP, &new);
-        } else {
-            cron.signal(Signal::TERM);
-            cron.ended();
-            place.write("crontab", &new);
-            cron = place.cron(&["--on-failure", HOOK]);
+
+        match deploy {
+            Deploy::Reload => reload(&place, &cron, &edited),
+            Deploy::Restart => {
+                cron.signal(Signal::TERM);
+                cron.ended();
+                place.write("crontab", &edited);
+                cron = place.cron(&options);
+            }
         }
-        let new = first_job(&place);
+        let new_name = job_name(&place, 0);
         pass_time(&place);
-        assert_eq!((place.lines("invoices").len(), &job(&place, &new)["runs"]), (0, &Value::from(0)));
-        assert!(
-            place.wait_for_line("told", &format!("failed|{old}|")).contains("exit code 3, and its job was removed")
-        );
+
+        assert_eq!(place.lines("invoices").len(), 0);
+        assert_eq!(job(&place, &new_name)["runs"], 0);
+        let report = place.wait_for_line("reports", &format!("failed|{old_name}|"));
+        assert_contains(report, "exit code 3, and its job was removed");
         drop(cron);
     }
 }
 
 #[test]
 fn corrected_line_makes_the_next_attempt_and_only_the_log_tells_of_that() {
-    let line = |command| format!("#: retry=100:2s overlap=queue\n@every 1s {command}");
-    let (place, mut cron) = start(&line("cd . && ./tyop"), &["--on-failure", HOOK]);
-    let old = first_job(&place);
-    wait_until("the failure", || job(&place, &old)["running"][0]["state"] == "retrying");
-    reload(&place, &cron, Signal::HUP, &line("cd . && echo $JOB_ATTEMPT >> log"));
-    assert_ne!(place.wait_for_line("log", ""), "1");
-    assert!(place.wait_for_line("output", "is treated as a rename of a removed job").contains(&old));
+    let crontab = |command| format!("#: retry=100:2s overlap=queue\n@every 1s {command}");
+    let (place, mut cron) = start_cron(&crontab("cd . && ./tyop"), &["--on-failure", REPORT_FAILURE]);
+    let old_name = job_name(&place, 0);
+    wait_until("the failure", || job(&place, &old_name)["running"][0]["state"] == "retrying");
+
+    reload(&place, &cron, &crontab("cd . && echo $JOB_ATTEMPT >> attempts"));
+
+    assert_ne!(place.wait_for_line("attempts", ""), "1");
+    assert_contains(place.wait_for_line("output", RENAME_WARNING), &old_name);
     cron.signal(Signal::TERM);
-    assert!(cron.code() == 0 && !place.lines("told").concat().contains("failed"), "{:?}", place.lines("told"));
+    assert_eq!(cron.code(), 0);
+    assert_lacks(place.lines("reports").concat(), "failed");
 }
 
 #[test]
 fn guess_passes_on_no_trigger_and_no_retry_of_one() {
-    let old = format!("#: retry=5:1s\n@manually echo >> began; {UNTIL_GO}; exit 3\n{CLOCK}");
-    let (place, cron) = start(&old, &["--on-failure", HOOK]);
-    let old = first_job(&place);
-    place.run(&format!("jobs e trigger {old}")).ok();
+    // One triggered run is in progress and will fail. A second trigger waits behind that run.
+    let original = format!("#: retry=5:1s\n@manually echo >> began; {UNTIL_GO}; exit 3\n{CLOCK}");
+    let (place, cron) = start_cron(&original, &["--on-failure", REPORT_FAILURE]);
+    let trigger = format!("jobs e trigger {}", job_name(&place, 0));
+    place.run(&trigger).ok();
     place.wait_for_line("began", "");
-    place.run(&format!("jobs e trigger {old}")).ok();
-    reload(&place, &cron, Signal::HUP, &format!("#: retry=5:0s\n@manually echo >> wiped\n{CLOCK}"));
-    let new = first_job(&place);
+    place.run(&trigger).ok();
+
+    reload(&place, &cron, &format!("#: retry=5:0s\n@manually echo >> wiped\n{CLOCK}"));
+    let new_name = job_name(&place, 0);
     place.write("go", "");
     pass_time(&place);
-    assert_eq!(place.lines("wiped").len(), 0);
+
+    assert_eq!(place.lines("wiped").len(), 0, "the new command has run, although nobody has triggered it");
     place.wait_for_line("output", "triggers and backfills that are withdrawn: 1");
-    place.wait_for_line("told", &format!("failed|{new}|web-1|3|1|"));
+    place.wait_for_line("reports", &format!("failed|{new_name}|web-1|3|1|"));
 }
 
 #[test]
 fn inherited_pause_is_trouble_until_an_operator_confirms_it() {
-    let (place, cron) = start("0 0 0 1 1 * 2099 cd . && ./report", &[]);
-    let old = first_job(&place);
-    place.run(&format!("jobs e pause {old} --reason broken")).ok();
-    reload(&place, &cron, Signal::HUP, "0 0 0 1 1 * 2099 cd . && ./send-invoices");
-    let new = first_job(&place);
-    assert!(place.run("jobs e list").ends_with(1).stdout.contains(&format!("it inherited the pause of {old}")));
-    let told = place.wait_for_line("output", "is treated as a rename of a removed job");
-    assert!(told.contains("WARN") && told.contains(&old) && told.contains("it is paused"), "{told}");
-    place.run(&format!("jobs e pause {new} --reason broken")).ok();
+    let (place, cron) = start_cron(&format!("{FAR_FUTURE} cd . && ./report"), &[]);
+    let old_name = job_name(&place, 0);
+    place.run(&format!("jobs e pause {old_name} --reason broken")).ok();
+
+    reload(&place, &cron, &format!("{FAR_FUTURE} cd . && ./send-invoices"));
+    let new_name = job_name(&place, 0);
+
+    assert_contains(place.run("jobs e list").ends_with(1).stdout, &format!("it inherited the pause of {old_name}"));
+    let warning = place.wait_for_line("output", RENAME_WARNING);
+    for part in ["WARN", &old_name, "it is paused"] {
+        assert_contains(&warning, part);
+    }
+
+    place.run(&format!("jobs e pause {new_name} --reason broken")).ok();
     place.run("jobs e list").ok();
 }
 
+/// The leader can't guess which line is which, because both lines have the same times, or both get new times.
 #[test]
 fn lines_that_are_edited_together_do_not_run_beside_themselves() {
-    // No guess can tell which is which: they have the same times, or new ones.
-    for times in ["@every 1s", "* * * * * * *"] {
-        let line = |times, who, edit| format!("{times} cd . && echo {edit} >> {who}; {UNTIL_GO}; echo end >> {who}\n");
-        let crontab = |times, edit| format!("{}{}{CLOCK}", line(times, "a", edit), line(times, "b", edit));
-        let (place, cron) = start(&crontab("@every 1s", "old"), &["--timing", "economy"]);
-        ["a", "b"].into_iter().for_each(|who| drop(place.wait_for_line(who, "old")));
-        reload(&place, &cron, Signal::HUP, &crontab(times, "new"));
+    let line =
+        |times, log, version| format!("{times} cd . && echo {version} >> {log}; {UNTIL_GO}; echo end >> {log}\n");
+    let crontab = |times, version| format!("{}{}{CLOCK}", line(times, "a", version), line(times, "b", version));
+
+    for new_times in ["@every 1s", "* * * * * * *"] {
+        let _case = case!(new_times);
+        let (place, cron) = start_cron(&crontab("@every 1s", "old"), &["--timing", "economy"]);
+        place.wait_for_line("a", "old");
+        place.wait_for_line("b", "old");
+
+        reload(&place, &cron, &crontab(new_times, "new"));
         pass_time(&place);
         place.write("go", "");
-        for who in ["a", "b"] {
-            place.wait_for_line(who, "new");
-            assert_eq!(place.lines(who)[..3], ["old", "end", "new"], "{times}");
+
+        for log in ["a", "b"] {
+            place.wait_for_line(log, "new");
+            assert_eq!(place.lines(log)[..3], ["old", "end", "new"]);
         }
     }
 }
@@ -119,38 +160,46 @@ fn lines_that_are_edited_together_do_not_run_beside_themselves() {
 #[test]
 #[ignore = "long: the gate runs it"]
 fn catching_up_on_all_drops_nothing() {
-    let crontab = "#: name=j catch-up=all\n@every 4s echo $JOB_SCHEDULED_AT >> log; sleep 1";
-    let (place, mut cron) = start(crontab, &["--timing", "economy"]);
+    const PERIOD_SECONDS: i64 = 4;
+    let crontab = format!("#: name=j catch-up=all\n@every {PERIOD_SECONDS}s echo $JOB_SCHEDULED_AT >> log; sleep 1");
+    let (place, mut cron) = start_cron(&crontab, &["--timing", "economy"]);
     place.wait_for_line("log", "");
+
+    // Nobody leads for five periods, so catching up takes longer than one period.
     cron.signal(Signal::TERM);
     cron.ended();
-    // Nobody leads for five periods, so catching up takes longer than one.
-    std::thread::sleep(std::time::Duration::from_secs(20));
-    let _cron = place.cron(&["--timing", "economy"]);
-    let seconds = wait_for("eight runs", || {
-        let seconds = place.lines("log").into_iter().map(|due| due.parse::<Timestamp>().unwrap().as_second());
-        Some(seconds.collect::<Vec<_>>()).filter(|seconds| seconds.len() >= 8)
-    });
-    assert!(seconds.windows(2).all(|pair| pair[1] == pair[0] + 4), "{seconds:?}");
+    std::thread::sleep(Duration::from_secs(20));
+    let _next = place.cron(&["--timing", "economy"]);
+    wait_until("eight runs", || place.lines("log").len() >= 8);
+
+    let runs = place.lines("log");
+    let seconds: Vec<i64> = runs.iter().map(|time| time.parse::<Timestamp>().unwrap().as_second()).collect();
+    for pair in seconds.windows(2) {
+        assert_eq!(pair[1] - pair[0], PERIOD_SECONDS, "{runs:?}");
+    }
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn rollback_of_an_edit_repeats_no_occurrence() {
     let line = |version| format!("@every 1s echo $JOB_SCHEDULED_AT {version} >> log");
-    let first = format!("#: catch-up=all\n{}", line("old"));
-    let edited = format!("#: catch-up=all\n{}", line("new"));
-    let named = format!("#: catch-up=all name=j\n{}", line("old"));
-    for versions in [vec![edited.as_str(), "# none"], vec![named.as_str()]] {
-        let (place, cron) = start(&format!("{first}\n{CLOCK}"), &[]);
+    let original = format!("#: catch-up=all\n{}", line("old"));
+    let with_other_command = format!("#: catch-up=all\n{}", line("new"));
+    let with_name = format!("#: catch-up=all name=j\n{}", line("old"));
+
+    for edits in [&[with_other_command.as_str(), "# none"][..], &[with_name.as_str()]] {
+        let _case = case!(edits);
+        let (place, cron) = start_cron(&format!("{original}\n{CLOCK}"), &[]);
         place.wait_for_line("log", "old");
-        for version in versions.into_iter().chain([first.as_str()]) {
-            reload(&place, &cron, Signal::HUP, &format!("{version}\n{CLOCK}"));
+
+        for edit in edits {
+            reload(&place, &cron, &format!("{edit}\n{CLOCK}"));
             pass_time(&place);
         }
-        let lines = place.lines("log");
-        let times: BTreeSet<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
-        assert_eq!(times.len(), lines.len(), "{lines:?}");
+        reload(&place, &cron, &format!("{original}\n{CLOCK}"));
+        pass_time(&place);
+
+        assert_no_occurrence_repeats(&place.lines("log"));
     }
 }
 
@@ -158,101 +207,138 @@ fn rollback_of_an_edit_repeats_no_occurrence() {
 #[ignore = "long: the gate runs it"]
 fn rollback_repeats_no_occurrence_if_no_guess_had_found_the_edited_line() {
     let line = |times, version, log| format!("#: catch-up=all\n{times} echo $JOB_SCHEDULED_AT {version} >> {log}");
-    let both = |version| [line("@every 1s", version, "log"), line("@every 1s", version, "other")].join("\n");
+    let two_lines = |version| [line("@every 1s", version, "log"), line("@every 1s", version, "other")].join("\n");
+    let edited_together = (two_lines("old"), two_lines("new"));
     let with_other_times = (line("@every 1s", "old", "log"), line("* * * * * * *", "new", "log"));
-    for (first, edited) in [(both("old"), both("new")), with_other_times] {
-        let (place, cron) = start(&format!("{first}\n{CLOCK}"), &[]);
+
+    for (original, edited) in [edited_together, with_other_times] {
+        let _case = case!(original, edited);
+        let (place, cron) = start_cron(&format!("{original}\n{CLOCK}"), &[]);
         place.wait_for_line("log", "old");
-        reload(&place, &cron, Signal::HUP, &format!("{edited}\n{CLOCK}"));
+        reload(&place, &cron, &format!("{edited}\n{CLOCK}"));
         place.wait_for_line("log", "new");
         pass_time(&place);
-        reload(&place, &cron, Signal::HUP, &format!("{first}\n{CLOCK}"));
+
+        reload(&place, &cron, &format!("{original}\n{CLOCK}"));
         wait_until("the old version", || place.lines("log").last().is_some_and(|line| line.ends_with("old")));
         pass_time(&place);
-        let lines = place.lines("log");
-        let times: BTreeSet<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
-        assert_eq!(times.len(), lines.len(), "{lines:?}");
+
+        assert_no_occurrence_repeats(&place.lines("log"));
     }
 }
 
 #[test]
 fn line_that_was_commented_out_starts_from_its_return() {
-    let crontab = |mark| format!("{mark}@every 1s echo $JOB_SCHEDULED_AT >> log\n{CLOCK}");
-    let (place, cron) = start(&crontab(""), &["--on-failure", HOOK, "--catch-up", "all", "--overlap", "queue"]);
+    let crontab = format!("@every 1s echo $JOB_SCHEDULED_AT >> log\n{CLOCK}");
+    let options = ["--on-failure", REPORT_FAILURE, "--catch-up", "all", "--overlap", "queue"];
+    let (place, cron) = start_cron(&crontab, &options);
     place.wait_for_line("log", "");
-    reload(&place, &cron, Signal::HUP, &crontab("# "));
+    reload(&place, &cron, &format!("# {crontab}"));
     pass_time(&place);
-    let (runs, returned) = (place.lines("log").len(), Timestamp::now());
-    reload(&place, &cron, Signal::HUP, &crontab(""));
-    wait_until("the next run", || place.lines("log").len() > runs);
-    let due: Timestamp = place.lines("log")[runs].parse().unwrap();
-    assert!(due >= returned && place.lines("told").is_empty(), "{due}, {returned}: {:?}", place.lines("told"));
+
+    let earlier_runs = place.lines("log").len();
+    let restored_at = Timestamp::now();
+    reload(&place, &cron, &crontab);
+    wait_until("the next run", || place.lines("log").len() > earlier_runs);
+
+    let scheduled_at: Timestamp = place.lines("log")[earlier_runs].parse().unwrap();
+    assert_in_range("the time of the next run", scheduled_at, restored_at..);
+    let reports = place.lines("reports");
+    assert!(reports.is_empty(), "the absence of the line was reported as a failure: {reports:?}");
 }
 
-/// While the first line is away, the second one has its name.
+/// While the first line is commented out, the second line has the first line's generated name.
 #[test]
 fn restoring_one_of_two_lines_with_one_command_repeats_no_run() {
     let command = "echo $JOB_SCHEDULED_AT >> log";
-    let crontab = |mark| format!("{mark}0 0 0 1 1 * 2099 {command}\n@every 1s {command}\n{CLOCK}");
-    let (place, cron) = start(&crontab(""), &["--catch-up", "all"]);
+    let crontab = format!("{FAR_FUTURE} {command}\n@every 1s {command}\n{CLOCK}");
+    let (place, cron) = start_cron(&crontab, &["--catch-up", "all"]);
     place.wait_for_line("log", "");
-    for mark in ["# ", ""] {
-        reload(&place, &cron, Signal::HUP, &crontab(mark));
-        pass_time(&place);
-    }
-    let lines = place.lines("log");
-    assert!(lines.len() > 3 && lines.iter().collect::<BTreeSet<_>>().len() == lines.len(), "{lines:?}");
+
+    reload(&place, &cron, &format!("# {crontab}"));
+    pass_time(&place);
+    reload(&place, &cron, &crontab);
+    pass_time(&place);
+
+    let runs = place.lines("log");
+    assert_in_range("the number of runs", runs.len(), 4..);
+    assert_no_occurrence_repeats(&runs);
 }
 
 #[test]
 fn new_line_does_not_wait_for_the_run_of_an_edited_one() {
-    let dump = |argument| format!("@every 1s echo {argument} >> dumps; {UNTIL_GO}\n");
-    let (place, cron) = start(&dump("old"), &[]);
+    let dump = |version| format!("@every 1s echo {version} >> dumps; {UNTIL_GO}\n");
+    let (place, cron) = start_cron(&dump("old"), &[]);
     place.wait_for_line("dumps", "old");
-    reload(&place, &cron, Signal::HUP, &format!("{}* * * * * * * echo >> frequent", dump("new")));
+
+    reload(&place, &cron, &format!("{}* * * * * * * echo >> frequent", dump("new")));
+
     wait_until("two runs of the new line", || place.lines("frequent").len() >= 2);
     assert_eq!(place.lines("dumps"), ["old"]);
+}
+
+/// An edit of a crontab in which an operator has paused one line.
+#[derive(Debug)]
+struct EditWithPause {
+    before: String,
+    /// The index of the paused job in `before`.
+    paused_job: usize,
+    after: String,
+    /// Whether the job shows as `silenced` after the edit, until an operator confirms the pause.
+    is_trouble: bool,
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn pause_is_trouble_once_its_unnamed_line_is_gone_or_has_other_times() {
-    let line = |hour, command| format!("0 0 {hour} 1 1 * 2099 {command}\n");
-    let moved = |path| line(6, format!("cd {path} && ./a")) + &line(6, format!("cd {path} && ./b"));
-    let [early, late] = [6, 14].map(|hour| line(hour, "./sync".to_owned()));
-    let both = early.clone() + &late;
+    let line = |hour: u8, command: &str| format!("0 0 {hour} 1 1 * 2099 {command}\n");
+    let two_jobs_in = |folder| line(6, &format!("cd {folder} && ./a")) + &line(6, &format!("cd {folder} && ./b"));
+    let early = || line(6, "./sync");
+    let late = || line(14, "./sync");
+    let both = || early() + &late();
     let named = |line| format!("#: name=sync-20270101\n{line}");
-    // The file, the index of the paused line, the edited file, and whether the pause is trouble then.
-    let cases = [
-        (moved("/old"), 0, moved("/new"), true),
-        (both.clone(), 0, late.clone(), true),
-        (both.clone(), 1, late.clone(), true),
-        (both.clone(), 0, early.clone(), false),
-        (named(&early), 0, named(&late), false),
-    ];
-    for ((before, index, after, is_trouble), is_reload) in cases.iter().flat_map(|case| [(case, true), (case, false)]) {
-        let (place, mut cron) = start(before, &[]);
-        let paused = nth_job(&place, *index);
-        let pause = || drop(place.run(&format!("jobs e pause {paused} --reason broken")).ok());
-        if is_reload {
-            pause();
+
+    for edit in [
+        EditWithPause { before: two_jobs_in("/old"), paused_job: 0, after: two_jobs_in("/new"), is_trouble: true },
+        EditWithPause { before: both(), paused_job: 0, after: late(), is_trouble: true },
+        EditWithPause { before: both(), paused_job: 1, after: late(), is_trouble: true },
+        EditWithPause { before: both(), paused_job: 0, after: early(), is_trouble: false },
+        EditWithPause { before: named(early()), paused_job: 0, after: named(late()), is_trouble: false },
+    ] {
+        assert_pause_after_edit(&edit, Deploy::Reload);
+        assert_pause_after_edit(&edit, Deploy::Restart);
+    }
+}
+
+fn assert_pause_after_edit(edit: &EditWithPause, deploy: Deploy) {
+    let _case = case!(edit, deploy);
+    let (place, mut cron) = start_cron(&edit.before, &[]);
+    let name = job_name(&place, edit.paused_job);
+    let pause = format!("jobs e pause {name} --reason broken");
+    let edited = format!("{}{CLOCK}", edit.after);
+
+    match deploy {
+        Deploy::Reload => {
+            place.run(&pause).ok();
             place.run("jobs e list").ok();
-            reload(&place, &cron, Signal::HUP, &format!("{after}{CLOCK}"));
-        } else {
-            // No leader sees the pause before the edit.
+            reload(&place, &cron, &edited);
+        }
+        // No leader sees the pause before the edit.
+        Deploy::Restart => {
             cron.signal(Signal::TERM);
             cron.ended();
-            pause();
-            place.write("crontab", &format!("{after}{CLOCK}"));
+            place.run(&pause).ok();
+            place.write("crontab", &edited);
             cron = place.cron(&[]);
         }
-        place.wait_for_line("ticks", "");
-        if *is_trouble {
-            wait_until("the trouble", || job(&place, &paused)["condition"] == "silenced");
-            place.run("jobs e list").ends_with(1);
-            pause();
-        }
-        assert_eq!(job(&place, &paused)["condition"], "paused", "{before}{after}");
-        drop(cron);
     }
+    place.wait_for_line("ticks", "");
+
+    if edit.is_trouble {
+        wait_until("the trouble", || job(&place, &name)["condition"] == "silenced");
+        place.run("jobs e list").ends_with(1);
+        place.run(&pause).ok();
+    }
+    assert_eq!(job(&place, &name)["condition"], "paused");
+    drop(cron);
 }

@@ -1,41 +1,49 @@
 //! A crontab whose table loses responses, or whose clock steps.
 
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::{Fate, Remote, Running, wait_until};
 use jiff::Timestamp;
 use rustix::process::Signal;
-use serde_json::json;
 
-use crate::cron_care::{HOOK, UNTIL_GO, job};
+use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, start_cron, wait_for_job};
+use crate::support::output;
 
-fn start(crontab: &str) -> (Remote, Running) {
+const HOUR_IN_SECONDS: i64 = 3_600;
+
+/// Starts `cron` on a table behind a network that the test controls. The crontab must have the job `j`.
+fn start_remote_cron(crontab: &str) -> (Remote, Running) {
     let remote = Remote::start();
     remote.place.write("crontab", crontab);
-    let cron = remote.command(&["cron", "--name", "e", "crontab", "--id", "web-1", "--on-failure", HOOK]);
-    let cron = remote.place.logged(cron);
-    wait_until("the job", || !job(&remote.place, "j").is_null());
+    let command = remote.command(&["cron", "--name", "e", "crontab", "--id", "web-1", "--on-failure", REPORT_FAILURE]);
+    let cron = remote.place.logged(command);
+    wait_for_job(&remote.place, "j");
     (remote, cron)
 }
 
 #[test]
 fn failure_is_told_if_the_response_is_lost_and_the_term_ends() {
-    let (remote, mut cron) = start("#: name=j\n@manually echo broken; exit 7");
-    let (place, mut is_cut) = (&remote.place, false);
-    remote.rule(move |request| match is_cut {
-        true => Fate::RequestLost,
-        false => {
-            is_cut = request.json.to_string().contains("exit code 7");
-            if is_cut { Fate::ResponseLost } else { Fate::Delivered }
+    let (remote, mut cron) = start_remote_cron("#: name=j\n@manually echo broken; exit 7");
+    let place = &remote.place;
+    // The partition begins when the table has stored the failure, but before the leader has the response.
+    let mut is_partitioned = false;
+    remote.rule(move |request| {
+        if is_partitioned {
+            return Fate::RequestLost;
         }
+        is_partitioned = request.json.to_string().contains("exit code 7");
+        if is_partitioned { Fate::ResponseLost } else { Fate::Delivered }
     });
+
     place.run("jobs e trigger j --wait").ends_with(1);
-    assert_eq!(place.wait_for_line("told", "failed"), "failed|j|web-1|7|1|exit code 7|broken+");
+    assert_eq!(place.wait_for_line("reports", "failed"), "failed|j|web-1|7|1|exit code 7|broken+");
+
+    // The next term, which the successful run proves, does not report the failure again.
     remote.rule(|_| Fate::Delivered);
-    place.write("crontab", "#: name=j\n@manually true");
-    cron.signal(Signal::HUP);
-    place.wait_for_line("output", "crontab reloaded");
+    reload(place, &cron, "#: name=j\n@manually true");
     place.run("jobs e trigger j --wait").ok();
     cron.signal(Signal::TERM);
-    assert_eq!((cron.code(), place.lines("told").len()), (0, 1));
+    assert_eq!(cron.code(), 0);
+    assert_eq!(place.lines("reports").len(), 1);
 }
 
 /// DynamoDB returns the record with each refused condition, and this job's name contains the error code `ExpiredToken`.
@@ -59,81 +67,95 @@ fn job_named_like_an_error_code_survives_twenty_handoffs() {
 
 #[test]
 fn run_that_ends_during_an_outage_keeps_its_result() {
-    for (code, state, told) in [(0, "succeeded", vec![]), (7, "failed", vec!["failed|j|web-1|7|1|exit code 7|"])] {
-        let (remote, mut cron) = start(&format!("#: name=j\n@manually echo >> began; {UNTIL_GO}; exit {code}"));
+    for (code, state, reports) in [(0, "succeeded", &[][..]), (7, "failed", &["failed|j|web-1|7|1|exit code 7|"])] {
+        let _case = case!(code);
+        let crontab = format!("#: name=j\n@manually echo >> began; {UNTIL_GO}; exit {code}");
+        let (remote, mut cron) = start_remote_cron(&crontab);
         let place = &remote.place;
         place.run("jobs e trigger j").ok();
         place.wait_for_line("began", "");
+
         remote.rule(|_| Fate::RequestLost);
         place.write("go", "");
         place.wait_for_line("output", "the lead is lost");
         remote.rule(|_| Fate::Delivered);
+
         wait_until("the result", || job(place, "j")["runs"] == 1);
         cron.signal(Signal::TERM);
-        assert_eq!((cron.code(), &job(place, "j")["ended"][0]["state"]), (0, &json!(state)));
-        assert_eq!(place.lines("told"), told);
+        assert_eq!(cron.code(), 0);
+        assert_eq!(job(place, "j")["ended"][0]["state"], state);
+        assert_eq!(place.lines("reports"), reports);
     }
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn step_of_the_clock_neither_starts_nor_stops_a_job() {
-    let (remote, _cron) = start("#: name=j\n@every 1s echo $JOB_SCHEDULED_AT >> log");
+    let (remote, _cron) = start_remote_cron("#: name=j\n@every 1s echo $JOB_SCHEDULED_AT >> log");
     let place = &remote.place;
-    for step in [3_600, 0, -3_600, 0] {
-        let runs = place.lines("log").len();
-        remote.step_clock(step);
+
+    for offset in [HOUR_IN_SECONDS, 0, -HOUR_IN_SECONDS, 0] {
+        let _case = case!(offset);
+        let earlier_runs = place.lines("log").len();
+        remote.step_clock(offset);
+
         wait_until("more runs", || {
-            let latest = place.lines("log").pop().map(|due| due.parse::<Timestamp>().unwrap().as_second());
-            let early = latest.map_or(0, |due| due - Timestamp::now().as_second());
-            assert!(early < 5, "a run has started {early} s early");
-            place.lines("log").len() > runs + 3
+            if let Some(latest) = place.lines("log").pop() {
+                let seconds_early = latest.parse::<Timestamp>().unwrap().as_second() - Timestamp::now().as_second();
+                assert_in_range("the seconds by which a run is early", seconds_early, ..5);
+            }
+            place.lines("log").len() > earlier_runs + 3
         });
     }
 }
 
-/// The embedded engine has no clock of its own that could contradict the leader's.
+/// The first leader uses the table's file directly, because the embedded engine has no clock that could contradict the
+/// leader's clock.
 #[test]
 fn record_from_the_future_is_trouble() {
     let remote = Remote::start();
     let place = &remote.place;
     place.write("crontab", "#: name=j\n@every 1s echo >> log");
-    remote.step_clock(3_600);
-    let mut ahead = place.command("cron --name e crontab");
-    ahead.env("LD_PRELOAD", place.path().join("clock.so"));
-    let mut ahead = place.logged(ahead);
+    remote.step_clock(HOUR_IN_SECONDS);
+    let mut with_stepped_clock = place.command("cron --name e crontab");
+    with_stepped_clock.env("LD_PRELOAD", place.path().join("clock.so"));
+    let mut first = place.logged(with_stepped_clock);
     place.wait_for_line("log", "");
-    ahead.signal(Signal::TERM);
-    ahead.ended();
+    first.signal(Signal::TERM);
+    first.ended();
+
     let _next = place.cron(&[]);
-    assert!(place.run("jobs e list").ends_with(1).stdout.contains("a clock that was ahead"));
+
+    assert_contains(place.run("jobs e list").ends_with(1).stdout, "a clock that was ahead");
     assert_eq!(job(place, "j")["condition"], "stalled");
     place.wait_for_line("output", "the job is stalled");
 }
 
 #[test]
 fn log_of_an_outage_does_not_blame_a_job_that_has_stopped() {
-    let (remote, _cron) = start("#: name=j\n@manually echo >> began; exec sleep 600");
+    let (remote, _cron) = start_remote_cron("#: name=j\n@manually echo >> began; exec sleep 600");
     let place = &remote.place;
     place.run("jobs e trigger j").ok();
     place.wait_for_line("began", "");
+
     remote.rule(|_| Fate::RequestLost);
     place.wait_for_line("output", "release");
     remote.rule(|_| Fate::Delivered);
     place.wait_for_line("output", "was interrupted");
 
-    let log = place.lines("output").join("\n");
-    for text in ["had not stopped", "others wait", "run ended without success"] {
-        assert!(!log.contains(text), "{text}: {log}");
+    let log = output(place);
+    for blame in ["had not stopped", "others wait", "run ended without success"] {
+        assert_lacks(&log, blame);
     }
 }
 
 #[test]
 fn run_that_crashes_its_leaders_is_logged_with_the_time_of_its_next_attempt() {
     let crontab = "#: name=j delivery=at-least-once retry=1:1h\n@manually echo $JOB_ATTEMPT >> began; exec sleep 600";
-    let (place, mut cron) = crate::cron_care::start(crontab, &[]);
-    wait_until("the job", || !job(&place, "j").is_null());
+    let (place, mut cron) = start_cron(crontab, &[]);
+    wait_for_job(&place, "j");
     place.run("jobs e trigger j").ok();
+
     for attempt in ["1", "2"] {
         place.wait_for_line("began", attempt);
         cron.signal(Signal::KILL);
@@ -143,7 +165,7 @@ fn run_that_crashes_its_leaders_is_logged_with_the_time_of_its_next_attempt() {
     }
 
     let line = place.wait_for_line("output", "it is tried again");
-    let (_, time) = line.split_once(" again at ").expect(&line);
-    let wait = time.parse::<Timestamp>().unwrap().duration_since(Timestamp::now());
-    assert!((50..=60).contains(&wait.as_mins()), "{line}");
+    let (_, next_attempt) = line.split_once(" again at ").expect(&line);
+    let wait = next_attempt.parse::<Timestamp>().unwrap().duration_since(Timestamp::now());
+    assert_in_range("the minutes until the next attempt", wait.as_mins(), 50..=60);
 }

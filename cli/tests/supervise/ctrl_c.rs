@@ -1,22 +1,26 @@
 //! Ctrl-C and Ctrl-Z at a terminal, and what the calling shell does next.
 
-#![cfg(target_os = "linux")]
-
 use std::time::Duration;
 
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
+
+use crate::support::{parse_pid, with_script};
 
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
+const CTRL_BACKSLASH: &str = "\x1c";
 const CTRL_Z_WARNING: &str = "Pressing Ctrl-Z again within 5 s terminates the command";
-/// The pause lets the guard report the start.
+/// Runs until the file `finish` exists. The first `sleep` gives the guard time to report the start of the command.
 const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
 
-/// Runs `check` when the script `job` is ready: once below a calling script, and once below an interactive shell.
+/// Runs the script `job` under `verb`, and calls `check` when the job is ready: once below a calling script, and once below
+/// an interactive shell. The file `pid` has the program's process ID. If the shell continues after the program, it adds
+/// `next` and the program's exit status to the file `log`.
 fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
     for caller in [Caller::ScriptAtTerminal, Caller::Prompt] {
-        println!("{verb}, {caller:?}");
+        let _case = case!(verb, caller);
         let place = Place::new();
         place.write("job", job);
         let line = format!("sh -c 'echo $$ > pid; exec \"$@\"' sh $E {verb} -- sh job; echo next $? >> log");
@@ -26,6 +30,14 @@ fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
         check(&place, &mut shell);
         assert_eq!(place.state("k"), "released");
     }
+}
+
+/// Runs the script `job` under `verb` below an interactive shell, and waits until the job is ready.
+fn start_at_prompt(place: &Place, verb: &str, job: &str) -> Bash {
+    place.write("job", job);
+    let shell = Bash::start(place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
+    place.wait_for_line("log", "ready");
+    shell
 }
 
 fn assert_ctrl_c_stops_calling_script(verb: &str, job: &str) {
@@ -57,7 +69,7 @@ fn calling_script_stops_with_a_command_under_timeout() {
 #[test]
 fn calling_script_stops_during_the_wait() {
     let place = Place::new();
-    let _holder = Running::start(place.command(&["lock", "k", "--", "sh", "-c", WORK]));
+    let _holder = Running::start(with_script(&place, "lock k", WORK));
     place.wait_for_line("log", "ready");
 
     for verb in ["lock", "run"] {
@@ -76,7 +88,7 @@ fn calling_script_stops_during_the_wait() {
 fn command_of_lock_survives_each_key_that_it_handles() {
     let job = format!("ulimit -c 0; trap 'echo >> keys' INT QUIT; {WORK}; exit 0");
     at_terminals("lock k --stop-timeout 0s --once v1", &job, |place, shell| {
-        for (index, key) in [CTRL_C, CTRL_C, "\x1c"].into_iter().enumerate() {
+        for (index, key) in [CTRL_C, CTRL_C, CTRL_BACKSLASH].into_iter().enumerate() {
             shell.type_keys(key);
             wait_until("the handler", || place.lines("keys").len() > index);
         }
@@ -84,12 +96,12 @@ fn command_of_lock_survives_each_key_that_it_handles() {
 
         let (_, screen) = shell.finish();
         assert_eq!(place.lines("log"), ["ready", "next 0"]);
-        assert!(screen.contains("it will run again for v1"), "{screen}");
+        assert_contains(screen, "it will run again for v1");
         assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
     });
 }
 
-/// The portable guard does not give the terminal to such a command.
+/// The portable guard does not give the terminal to a command whose input is redirected.
 #[test]
 fn command_with_redirected_input_gets_ctrl_c() {
     let job = format!("trap 'sleep 0.3; exit 4' INT; {WORK}");
@@ -103,7 +115,7 @@ fn command_with_redirected_input_gets_ctrl_c() {
 #[test]
 fn sigint_of_a_process_stops_the_command_also_at_a_terminal() {
     at_terminals("lock k --stop-timeout 3s", &format!("trap 'exit 0' TERM; {WORK}"), |place, shell| {
-        let lock = Pid::from_raw(place.lines("pid")[0].parse().unwrap()).unwrap();
+        let lock = parse_pid(&place.lines("pid")[0]);
         kill_process(lock, Signal::INT).unwrap();
 
         shell.finish();
@@ -117,15 +129,14 @@ fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
     let job = format!("trap 'echo >> keys' INT; trap 'echo stopped >> log; exit 0' TERM; {WORK}");
     for verb in ["lock k 2> errors", "lock k 2> errors < /dev/null"] {
         let place = Place::new();
-        place.write("job", &job);
-        let mut shell = Bash::start(&place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
-        place.wait_for_line("log", "ready");
+        let mut shell = start_at_prompt(&place, verb, &job);
         shell.type_keys(CTRL_C);
         place.wait_for_line("keys", "");
 
         shell.type_keys(CTRL_Z);
         place.wait_for_line("errors", "Ctrl-Z again");
-        std::thread::sleep(Duration::from_secs(1)); // A quicker press would count as the same one.
+        // A quicker second press would count as a repetition of the first press.
+        std::thread::sleep(Duration::from_secs(1));
         assert_eq!(place.lines("log"), ["ready"], "{verb}");
 
         shell.type_keys(CTRL_Z);
@@ -144,28 +155,25 @@ fn terminal_answers_ctrl_z_once_wherever_the_output_goes() {
         ("run k --on-success exit > output 2>&1", "Press Ctrl-C to end it"),
     ] {
         let place = Place::new();
-        place.write("job", WORK);
-        let mut shell = Bash::start(&place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
-        place.wait_for_line("log", "ready");
+        let mut shell = start_at_prompt(&place, verb, WORK);
 
         shell.type_keys(CTRL_Z);
-        let mut screen = shell.wait_for_screen(answer);
-
+        let until_answer = shell.wait_for_screen(answer);
         place.write("finish", "");
-        screen += &shell.finish().1;
+        let (_, after_answer) = shell.finish();
+
+        let screen = until_answer + &after_answer;
         assert_eq!(screen.matches(answer).count(), 1, "{verb}: {screen}");
         assert_eq!(place.lines("log"), ["ready", "next 0"], "{verb}");
     }
 }
 
-/// An editor sends this signal to its own group when it is asked to suspend itself.
+/// An editor sends `SIGTSTP` to its own process group when it is asked to suspend itself.
 #[test]
 fn sigtstp_of_a_process_stops_nothing() {
     let job = format!("for round in 1 2 3; do sleep 0.2; kill -TSTP 0; done; {WORK}");
     let place = Place::new();
-    place.write("job", &job);
-    let mut shell = Bash::start(&place, Caller::Prompt, "$E lock k -- sh job; echo next $? >> log");
-    place.wait_for_line("log", "ready");
+    let mut shell = start_at_prompt(&place, "lock k", &job);
 
     place.write("finish", "");
     shell.finish();

@@ -1,7 +1,11 @@
-//! Processes that are still working when their script has ended.
+//! Leftovers: processes that are still working when the script that started them has ended.
 
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Place, Running};
 use rustix::process::Signal;
+
+use crate::exit;
+use crate::support::{output, with_script};
 
 /// Leaves a helper that does its work well after the script has ended.
 const LATE_HELPER: &str = "(while kill -0 $$ 2>/dev/null; do sleep 0.05; done; sleep 0.3; echo helper >> log) &";
@@ -10,9 +14,7 @@ const DAEMON: &str = "(trap 'echo >> asked' TERM; while kill -0 $$ 2>/dev/null; 
     while echo daemon >> log; do sleep 0.05; done) &";
 
 fn start(place: &Place, verb: &str, script: &str) -> Running {
-    let mut command = place.command(verb);
-    command.args(["--", "sh", "-c", script]);
-    place.logged(command)
+    place.logged(with_script(place, verb, script))
 }
 
 #[test]
@@ -23,7 +25,7 @@ fn helper_finishes_before_the_program_exits() {
 
         assert_eq!(program.code(), code, "{verb}");
         assert_eq!(place.lines("log"), ["helper"], "{verb}");
-        assert_eq!(place.lines("output").concat(), "", "{verb}");
+        assert_eq!(output(&place), "", "{verb}");
     }
 }
 
@@ -64,7 +66,7 @@ fn killed_leftovers_are_named_despite_quiet() {
 
     assert_eq!(lock.code(), 0);
     let line = place.wait_for_line("output", "background processes were killed");
-    assert!(line.contains(&format!("sleep ({})", place.lines("pid")[0])), "{line}");
+    assert_contains(line, &format!("sleep ({})", place.lines("pid")[0]));
 }
 
 #[test]
@@ -76,7 +78,7 @@ fn failed_service_waits_only_briefly_for_its_leftovers() {
     place.wait_for_line("output", "background processes were killed");
 }
 
-/// The filter is an ordinary leftover when the script has crashed.
+/// The script sends its output through a filter, which becomes an ordinary leftover when the script fails.
 #[test]
 fn last_words_of_a_failed_service_pass_its_filter() {
     let script = "mkfifo pipe; (trap '' TERM; read -r line; sleep 0.05; echo $line >> log) < pipe &
@@ -93,7 +95,7 @@ fn leftovers_get_sigterm_before_they_are_killed() {
     let place = Place::new();
     place.write("crontab", "#: background=kill\n@every 1s sh job\n");
     place.write("fails", "sh job; exit 1");
-    // The daemon survives SIGTERM, and is suspended when that signal arrives.
+    // The daemon survives SIGTERM, and is suspended when SIGTERM arrives.
     let job = "(trap 'echo >> asked' TERM; echo > ready; while echo >> log; do sleep 0.05; done) &
         until test -e ready; do sleep 0.01; done; rm ready; kill -STOP $!";
     place.write("job", job);
@@ -105,7 +107,7 @@ fn leftovers_get_sigterm_before_they_are_killed() {
         &["run", "d", "--check", "sh job", "--check-every", "100ms", "--", "sleep", "100"],
         &["cron", "e", "crontab", "--drain", "0s"],
     ] {
-        println!("{arguments:?}");
+        let _case = case!(arguments);
         let mut program = place.logged(place.command(arguments));
         place.wait_for_line("asked", "");
 
@@ -127,10 +129,12 @@ fn stopped_leftovers_are_no_success() {
     lock.signal(Signal::TERM);
     place.wait_for_line("asked", "");
     lock.signal_again(Signal::TERM);
-    assert_eq!(lock.code(), 143);
+
+    assert_eq!(lock.code(), exit::BY_SIGTERM);
     assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
 }
 
+/// Lets `fault` happen while `lock` waits for a [`DAEMON`]. Checks that the daemon does not write after the next holder.
 #[track_caller]
 fn assert_daemon_dies_before_next_holder(stop_timeout: &str, fault: impl Fn(&Place, &mut Running)) {
     let place = Place::new();
@@ -139,6 +143,7 @@ fn assert_daemon_dies_before_next_holder(stop_timeout: &str, fault: impl Fn(&Pla
 
     fault(&place, &mut lock);
     place.run(&["lock", "k", "--", "sh", "-c", "echo next >> log"]).ok();
+
     place.assert_quiet("log");
     assert_eq!(place.lines("log").last().unwrap(), "next");
 }
@@ -154,7 +159,6 @@ fn leftovers_die_with_the_program() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn leftovers_of_a_suspended_program_die_at_the_deadline() {
     assert_daemon_dies_before_next_holder("1h", |place, lock| place.suspend(lock));
 }
@@ -163,6 +167,6 @@ fn leftovers_of_a_suspended_program_die_at_the_deadline() {
 fn leftovers_die_in_an_outage() {
     assert_daemon_dies_before_next_holder("1h", |place, lock| {
         let _outage = place.block_table();
-        assert_eq!(lock.code(), 123);
+        assert_eq!(lock.code(), exit::LEASE_LOST);
     });
 }

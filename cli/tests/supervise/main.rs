@@ -1,4 +1,4 @@
-//! Commands under `run` and `lock`, as real processes on a file of the embedded engine.
+//! Commands under `run`, `lock` and `cron`, as real processes on a file of the embedded engine.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -11,8 +11,10 @@ mod cron_care;
 mod cron_edits;
 mod cron_hosts;
 mod cron_outages;
+mod cron_support;
 mod ctrl_c;
 mod ends;
+mod exit;
 mod exit_codes;
 mod hooks;
 mod init;
@@ -24,4 +26,5 @@ mod run;
 mod shards;
 mod stop_requests;
 mod stop_signals;
+mod support;
 mod trial;

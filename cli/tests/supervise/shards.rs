@@ -1,166 +1,211 @@
 //! `run --shards` and the verb `shards`.
 
-use dynamo_elector_rig::cli::{Done, Place, Server, descendants, finish, outlive, wait_for, wait_until};
+use std::process::Command;
+
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::{Arguments, Place, Running, Server, descendants, finish, outlive, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::exit;
+use crate::support::assert_fails;
 
 const WORKER: &str = r#"
     trap 'echo "stop $ELECTION_SHARD" >> log; exit' TERM
     echo "start $ELECTION_SHARD" >> log
     sleep 1000 & wait"#;
 
-fn ask(place: &Place, words: &[&str]) -> Value {
-    serde_json::from_str(&place.run(&[words, &["--json"]].concat()).stdout).unwrap_or_default()
+/// Starts a member of the group `e` that takes its shards without a delay.
+fn start_member(place: &Place, options: &[&str], script: &str) -> Running {
+    place.supervise(&[options, &["--rebalance-delay", "0"]].concat(), script)
 }
 
-#[track_caller]
-fn change(place: &Place, words: &[&str]) {
-    let Done { code, stderr: error, .. } = place.run(&[&["shards", "e"], words].concat());
-    assert_eq!(code, 0, "{error}");
+/// Kills a member, and waits until its commands are dead.
+fn kill_member(member: &Running) {
+    outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
 }
 
-#[track_caller]
-fn assert_refused(place: &Place, line: &str, code: i32, cause: &str) {
-    let Done { code: found, stderr: error, .. } = place.run(&line.split(' ').collect::<Vec<_>>());
-    assert!(found == code && error.contains(cause), "{line}: {found}, {error}");
+/// The JSON output of a query, or `null` if the query prints none.
+fn query(place: &Place, arguments: &(impl Arguments + ?Sized)) -> Value {
+    let mut command = place.command(arguments);
+    command.arg("--json");
+    serde_json::from_str(&finish(command).stdout).unwrap_or_default()
 }
 
 #[test]
 fn operators_add_pause_resume_and_remove_shards() {
     let place = Place::new();
-    let mut member = place.supervise(&["--shard-names", "eu/1, us", "--id", "web-1", "--rebalance-delay", "0"], WORKER);
+    let mut member = start_member(&place, &["--shard-names", "eu/1, us", "--id", "web-1"], WORKER);
     place.wait_for_line("log", "start eu/1");
     place.wait_for_line("log", "start us");
-    change(&place, &["add", "São Paulo"]);
-    change(&place, &["pause", "us"]);
-    change(&place, &["remove", "eu/1"]);
+
+    place.run(&["shards", "e", "add", "São Paulo"]).ok();
+    place.run("shards e pause us").ok();
+    place.run("shards e remove eu/1").ok();
     for line in ["start São Paulo", "stop us", "stop eu/1"] {
         place.wait_for_line("log", line);
     }
-    assert!(place.run(&["shards", "e"]).stdout.contains("paused shard us"));
-    wait_until("the owner", || ask(&place, &["shards", "e", "owner", "São Paulo"])["member"]["name"] == "web-1");
-    change(&place, &["resume", "us"]);
+    assert_contains(place.run("shards e").stdout, "paused shard us");
+    wait_until("the owner", || query(&place, &["shards", "e", "owner", "São Paulo"])["member"]["name"] == "web-1");
+
+    place.run("shards e resume us").ok();
     wait_until("the second start", || place.lines("log").iter().filter(|line| *line == "start us").count() > 1);
+
+    // The group keeps its changed list of shards when the last member has left.
     member.signal(Signal::TERM);
     assert_eq!(member.code(), 0);
-    let Done { code, stdout: text, .. } = place.run(&["shards", "e", "status"]);
-    assert!(code == 1 && text.contains("2 shards on 0 members, 2 shards unowned"), "{text}");
-    assert!(place.run(&["doctor", "e"]).stdout.contains("Without an owner: shards "));
+    assert_contains(place.run("shards e status").ends_with(1).stdout, "2 shards on 0 members, 2 shards unowned");
+    assert_contains(place.run("doctor e").stdout, "Without an owner: shards ");
 }
 
 #[test]
 fn records_of_a_group_are_no_elections() {
     let place = Place::new();
-    let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
+    let _member = start_member(&place, &["--shards", "1"], WORKER);
     place.wait_for_line("log", "start 0");
+
+    // The verbs for elections refuse the group's records, and point to the verb `shards`.
     for line in ["pause e#member#0 -y", "unlock e#member#1 -y", "retire e#shards -y", "retire e#shard#0 -y"] {
-        assert_refused(&place, line, 2, "`shards e");
+        let _case = case!(line);
+        assert_fails(place.run(line), 2, "`shards e");
     }
-    assert_refused(&place, "status e", 1, "`shards e status`");
-    assert_refused(&place, "history e", 1, "`shards e status`");
-    assert_refused(&place, "run --name e --shards 2 -- true", 125, "shards");
+    assert_fails(place.run("status e"), 1, "`shards e status`");
+    assert_fails(place.run("history e"), 1, "`shards e status`");
+    assert_fails(place.run("run --name e --shards 2 -- true"), exit::OWN_ERROR, "shards");
+
+    // There is no group `x`, so these names belong to ordinary locks.
     for lock in ["x#shards", "x#member#0"] {
-        assert_eq!(place.run(&["lock", lock, "--", "true"]).code, 0);
-        assert_eq!(place.run(&["retire", lock, "--yes"]).code, 0);
+        place.run(&["lock", lock, "--", "true"]).ok();
+        place.run(&["retire", lock, "--yes"]).ok();
     }
-    let listed = ask(&place, &["list"]);
-    let names: Vec<_> = listed["records"].as_array().unwrap().iter().map(|record| &record["name"]).collect();
-    assert_eq!(json!([names, listed["groups"]]), json!([["x#member#0", "x#shards"], ["e"]]));
-    assert!(place.run(&["list", "--all"]).stdout.contains("e#member#"));
+
+    let list = query(&place, "list");
+    let names: Vec<&Value> = list["records"].as_array().unwrap().iter().map(|record| &record["name"]).collect();
+    assert_eq!(names, ["x#member#0", "x#shards"]);
+    assert_eq!(list["groups"], json!(["e"]));
+    assert_contains(place.run("list --all").stdout, "e#member#");
 }
 
 #[test]
 fn bad_options_create_no_group() {
     let place = Place::new();
-    assert_refused(&place, "run --name e --shards 0 -- true", 125, "shards");
-    assert_refused(&place, "run --name e --shards 2 --on-lost true -- true", 125, "--on-lost");
-    assert_refused(&place, "run --name e --shards 2 --shard-names a -- true", 125, "--shard-names");
-    assert_refused(&place, "run --name e --weight 2 -- true", 125, "--shards");
-    assert_refused(&place, "run --name e --shards 2 -- ./missing", 127, "./missing");
-    assert_eq!(ask(&place, &["list", "--all"])["records"], json!([]));
+
+    for (line, status, cause) in [
+        ("run --name e --shards 0 -- true", exit::OWN_ERROR, "shards"),
+        ("run --name e --shards 2 --on-lost true -- true", exit::OWN_ERROR, "--on-lost"),
+        ("run --name e --shards 2 --shard-names a -- true", exit::OWN_ERROR, "--shard-names"),
+        ("run --name e --weight 2 -- true", exit::OWN_ERROR, "--shards"),
+        ("run --name e --shards 2 -- ./missing", exit::NOT_FOUND, "./missing"),
+    ] {
+        let _case = case!(line);
+        assert_fails(place.run(line), status, cause);
+    }
+
+    assert_eq!(query(&place, "list --all")["records"], json!([]));
 }
 
 #[test]
 fn checkpoint_outlives_its_command_and_the_url_does_not() {
+    const MAX_CHECKPOINT_BYTES: usize = 4_096;
     let place = Place::new();
     let script = r#"echo "$ELECTION_CHECKPOINT_URL" >> urls; until rm fail 2> /dev/null; do sleep 0.05; done; exit 3"#;
-    let _member = place.supervise(
-        &["--shards", "1", "--rebalance-delay", "0", "--http", "localhost:0", "--advertise", "here"],
-        script,
-    );
-    let url = |index: usize| {
-        let url = wait_for("the command", || place.lines("urls").get(index).cloned());
+    let _member = start_member(&place, &["--shards", "1", "--http", "localhost:0", "--advertise", "here"], script);
+    // The server and the path in the checkpoint URL of the command's first or second start.
+    let checkpoint_url = |start: usize| {
+        let url = wait_for("the command", || place.lines("urls").get(start).cloned());
         let (address, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
         (Server::Tcp(address.to_owned()), format!("/{path}"))
     };
-    let (server, first) = url(0);
-    let save = |path: &str, value: &str| server.post_form(path, "", value).status;
-    assert_eq!(server.get(&first).status, 204);
-    assert_eq!([save(&first, &"x".repeat(4_096)), save(&first, "17")], [204, 204]);
-    assert_eq!(server.send(&format!("PUT {first}"), "Content-Length: 4097\r\n").unwrap().status, 413);
+
+    let (server, first_path) = checkpoint_url(0);
+    assert_eq!(server.get(&first_path).status, 204);
+    assert_eq!(server.post_form(&first_path, "", &"x".repeat(MAX_CHECKPOINT_BYTES)).status, 204);
+    assert_eq!(server.post_form(&first_path, "", "17").status, 204);
+    let too_long = format!("Content-Length: {}\r\n", MAX_CHECKPOINT_BYTES + 1);
+    assert_eq!(server.send(&format!("PUT {first_path}"), &too_long).unwrap().status, 413);
+
+    // The same server has the member's other paths.
     wait_until("the status", || server.get("/v1/shards").json()["running"] == json!(["0"]));
     assert_eq!(server.get("/v1/shards/owner?key=order-7").json()["member"]["advertised"], "here");
     assert_eq!(server.get("/v1/shards/map").json()["shards"][0]["state"], "owned");
-    assert_eq!(["/livez", "/readyz", "/metrics", "/ui/shards?name=e"].map(|path| server.get(path).status), [200; 4]);
+    for path in ["/livez", "/readyz", "/metrics", "/ui/shards?name=e"] {
+        assert_eq!(server.get(path).status, 200, "{path}");
+    }
 
     place.write("fail", "");
-    assert_eq!(server.get(&url(1).1).body, "17");
-    assert_eq!(server.post(&first).status, 409);
-    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).stdout, "17");
+    let (_, second_path) = checkpoint_url(1);
+    assert_eq!(server.get(&second_path).body, "17");
+    assert_eq!(server.post(&first_path).status, 409);
+    assert_eq!(place.run("shards e checkpoint 0").stdout, "17");
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn slot_of_killed_member_runs_out() {
     let place = Place::new();
-    let member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], WORKER);
+    let member = start_member(&place, &["--shards", "2"], WORKER);
     wait_until("both commands", || place.lines("log").len() >= 2);
     place.run("shards e status").ok();
-    outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
-    let Done { code, stdout, .. } = place.run("shards e status");
-    assert!(code == 1 && stdout.contains("Start a member."), "{code}: {stdout}");
-    let group = ask(&place, &["shards", "e", "status", "--verify"]);
-    assert_eq!([&group["members"][0]["state"], &group["shards"][1]["state"]], ["lost", "unowned"]);
-    assert_eq!(place.state(&format!("e#member#{}", group["members"][0]["slot"])), "held");
-    for query in ["shards e list", "shards e owner key"] {
-        assert!(place.run(query).ends_with(1).stdout.contains("unowned"), "{query}");
+
+    kill_member(&member);
+
+    assert_contains(place.run("shards e status").ends_with(1).stdout, "Start a member.");
+    let group = query(&place, "shards e status --verify");
+    assert_eq!(group["members"][0]["state"], "lost", "{group}");
+    assert_eq!(group["shards"][1]["state"], "unowned", "{group}");
+    let slot_record = format!("e#member#{}", group["members"][0]["slot"]);
+    assert_eq!(place.state(&slot_record), "held", "the slot must expire without a release");
+    for line in ["shards e list", "shards e owner key"] {
+        let _case = case!(line);
+        assert_contains(place.run(line).ends_with(1).stdout, "unowned");
     }
 }
 
 #[test]
 fn operators_set_and_delete_checkpoints_and_change_the_count() {
     let place = Place::new();
-    let _member = place.supervise(&["--shards", "1", "--rebalance-delay", "0"], WORKER);
+    let _member = start_member(&place, &["--shards", "1"], WORKER);
     place.wait_for_line("log", "start 0");
-    assert_refused(&place, "shards e set-checkpoint 0 17", 2, "pause it first");
-    assert_refused(&place, "shards e count 2", 2, "pause all");
-    change(&place, &["pause", "0"]);
-    wait_until("the stop", || place.run(&["shards", "e", "set-checkpoint", "0", "-1"]).code == 0);
-    change(&place, &["count", "2"]);
-    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).stdout, "-1");
-    let shards = &ask(&place, &["shards", "e", "list", "--saved"])["shards"];
-    assert!(shards[0]["saved_ms_ago"].is_u64() && shards[1]["state"] == "paused", "{shards}");
-    change(&place, &["delete-checkpoint", "0"]);
-    assert_eq!(place.run(&["shards", "e", "checkpoint", "0"]).code, 1);
+    assert_fails(place.run("shards e set-checkpoint 0 17"), 2, "pause it first");
+    assert_fails(place.run("shards e count 2"), 2, "pause all");
+
+    place.run("shards e pause 0").ok();
+    wait_until("the stop of the shard", || place.run("shards e set-checkpoint 0 -1").code == 0);
+    place.run("shards e count 2").ok();
+
+    assert_eq!(place.run("shards e checkpoint 0").stdout, "-1");
+    let shards = &query(&place, "shards e list --saved")["shards"];
+    assert!(shards[0]["saved_ms_ago"].is_u64(), "{shards}");
+    assert_eq!(shards[1]["state"], "paused", "{shards}");
+
+    place.run("shards e delete-checkpoint 0").ok();
+    place.run("shards e checkpoint 0").ends_with(1);
 }
 
 #[test]
 fn checkpoint_of_a_group_that_does_not_exist_is_changed_with_a_warning() {
     let place = Place::new();
-    let _member = place.supervise(&["--shard-names", "eu", "--rebalance-delay", "0"], WORKER);
+    let _member = start_member(&place, &["--shard-names", "eu"], WORKER);
     place.wait_for_line("log", "start eu");
-    for verb in ["set-checkpoint us 17", "delete-checkpoint us"] {
-        for (group, is_warned) in [("e", false), ("typo", true)] {
-            let Done { code, stderr, .. } = place.run(format!("shards {group} {verb}").as_str());
-            assert_eq!((code, stderr.contains("has no group")), (0, is_warned), "{group} {verb}: {stderr}");
-        }
+
+    for change in ["set-checkpoint us 17", "delete-checkpoint us"] {
+        let _case = case!(change);
+        assert_lacks(place.run(&format!("shards e {change}")).ok().stderr, "has no group");
+        assert_contains(place.run(&format!("shards typo {change}")).ok().stderr, "has no group");
     }
 }
 
-/// The lines of the block in this section of the manual.
-fn recipe(section: &str) -> &'static str {
-    let text = include_str!("../../../docs/shards.md").split_once(section).unwrap().1;
-    text.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0
+/// Runs the first block of shell after this heading of the manual, for the group `e`.
+#[track_caller]
+fn follow_recipe(place: &Place, heading: &str) {
+    let (_, section) = include_str!("../../../docs/shards.md").split_once(heading).unwrap();
+    let (_, from_recipe) = section.split_once("```sh\n").unwrap();
+    let (recipe, _) = from_recipe.split_once("```").unwrap();
+
+    let script = recipe.replace("dynamo-elector shards orders", "./program --embedded locks.db shards e");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script]).current_dir(place.path());
+    finish(shell).ok();
 }
 
 #[test]
@@ -168,30 +213,25 @@ fn recipe(section: &str) -> &'static str {
 fn recipes_of_the_manual_work_after_all_members_were_killed() {
     let place = Place::new();
     place.install();
-    let follow = |section: &str| {
-        let script = recipe(section).replace("dynamo-elector shards orders", "./program --embedded locks.db shards e");
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-ec", &script]).current_dir(place.path());
-        finish(shell).ok();
-    };
-    let run_and_kill = |count: usize| {
+    let run_and_kill_member = |shards: usize| {
         let script = r#"echo "$ELECTION_SHARD" >> "of-$ELECTION_SHARD_COUNT"; exec sleep 1000"#;
-        let member = place.supervise(&["--shards", &count.to_string(), "--rebalance-delay", "0"], script);
-        wait_until("all commands", || place.lines(&format!("of-{count}")).len() >= count);
-        outlive(&descendants(member.pid()), || member.signal(Signal::KILL));
+        let member = start_member(&place, &["--shards", &shards.to_string()], script);
+        wait_until("all commands", || place.lines(&format!("of-{shards}")).len() >= shards);
+        kill_member(&member);
         place.run("shards e status --verify").ends_with(1);
     };
-    let checkpoint = |shard: &str| place.run(&["shards", "e", "checkpoint", shard]);
-
     place.run("table create").ok();
-    change(&place, &["set-checkpoint", "1", "-a b"]);
-    run_and_kill(4);
-    follow("### Changing the count");
-    assert_eq!([checkpoint("1").stdout, checkpoint("5").stdout], ["-a b"; 2]);
-    assert_eq!(checkpoint("4").code, 1);
+    place.run(&["shards", "e", "set-checkpoint", "1", "-a b"]).ok();
 
-    change(&place, &["resume", "0", "1", "2", "3", "4", "5", "6", "7"]);
-    run_and_kill(8);
-    follow("### Changing a checkpoint");
-    assert_eq!(checkpoint("3").stdout, "1042");
+    // The recipe doubles the count, and copies the checkpoint of each shard N to the new shard N + 4.
+    run_and_kill_member(4);
+    follow_recipe(&place, "### Changing the count");
+    assert_eq!(place.run("shards e checkpoint 1").stdout, "-a b");
+    assert_eq!(place.run("shards e checkpoint 5").stdout, "-a b");
+    place.run("shards e checkpoint 4").ends_with(1);
+
+    place.run("shards e resume 0 1 2 3 4 5 6 7").ok();
+    run_and_kill_member(8);
+    follow_recipe(&place, "### Changing a checkpoint");
+    assert_eq!(place.run("shards e checkpoint 3").stdout, "1042");
 }

@@ -1,21 +1,24 @@
 //! Signals that other processes send, and what the log says about the stop.
 
-use std::process::Command;
 use std::time::Duration;
 
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::Place;
 use rustix::process::Signal;
 
+use crate::exit;
+use crate::support::{output, through_shell, with_script};
+
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo ready >> log; sleep 100";
 
+/// A wrapper may forward a signal that the program has also received directly. Only a second request kills the command.
 #[test]
 fn forwarded_signal_is_no_second_request() {
     let script = "trap 'sleep 0.5; exit 7' TERM; echo ready >> log; while :; do sleep 0.05; done";
     for (verb, first) in [("lock", Signal::TERM), ("run", Signal::TERM), ("lock", Signal::QUIT)] {
         let place = Place::new();
-        let mut command = place.command(&format!("{verb} k --stop-timeout 1h --stop-signal TERM -- sh -c"));
-        command.arg(script);
-        let mut program = place.logged(command);
+        let line = format!("{verb} k --stop-timeout 1h --stop-signal TERM");
+        let mut program = place.logged(with_script(&place, &line, script));
         place.wait_for_line("log", "ready");
 
         program.signal(first);
@@ -29,37 +32,37 @@ fn forwarded_signal_is_no_second_request() {
 fn second_signal_kills_and_is_logged() {
     let place = Place::new();
     let script = "trap 'echo asked >> log' TERM; echo ready >> log; while :; do sleep 0.05; done";
-    let mut lock = place.logged(place.command(&["lock", "k", "--stop-timeout", "1h", "--", "sh", "-c", script]));
+    let mut lock = place.logged(with_script(&place, "lock k --stop-timeout 1h", script));
     place.wait_for_line("log", "ready");
 
     lock.signal(Signal::TERM);
     place.wait_for_line("log", "asked");
     lock.signal_again(Signal::TERM);
-    assert_eq!(lock.code(), 137);
-    assert!(place.lines("output").concat().contains("second signal"));
+
+    assert_eq!(lock.code(), exit::BY_SIGKILL);
+    assert_contains(output(&place), "second signal");
 }
 
-/// A runner that starts its job with `&` passes an ignored SIGINT on.
+/// The job inherits the signals that its runner ignores. For example, a runner that starts the job with `&` ignores SIGINT.
 #[test]
 fn cancelled_ci_job_stops_its_command_and_releases() {
-    let polite = "trap 'exit 0' TERM;";
-    for (runner, trap, signal, code) in [
-        ("", "", Signal::TERM, 143),
-        ("", "", Signal::INT, 143),
-        ("", polite, Signal::INT, 130),
-        ("trap '' INT QUIT;", polite, Signal::INT, 130),
-        ("trap '' TERM;", "", Signal::TERM, 143),
+    let exits_with_success = "trap 'exit 0' TERM;";
+    for (runners_trap, commands_trap, signal, status) in [
+        ("", "", Signal::TERM, exit::BY_SIGTERM),
+        ("", "", Signal::INT, exit::BY_SIGTERM),
+        ("", exits_with_success, Signal::INT, exit::BY_SIGINT),
+        ("trap '' INT QUIT;", exits_with_success, Signal::INT, exit::BY_SIGINT),
+        ("trap '' TERM;", "", Signal::TERM, exit::BY_SIGTERM),
     ] {
+        let _case = case!(runners_trap, commands_trap, signal);
         let place = Place::new();
-        let lock = place.command(&["lock", "k", "--", "sh", "-c"]);
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("{runner} exec \"$@\""), "sh"]).arg(lock.get_program()).args(lock.get_args());
-        shell.arg(format!("{trap} while echo >> alive; do sleep 0.05; done")).current_dir(place.path());
-        let mut job = place.logged(shell);
+        let lock = with_script(&place, "lock k", &format!("{commands_trap} while echo >> alive; do sleep 0.05; done"));
+        let mut job = place.logged(through_shell(&place, &format!(r#"{runners_trap} exec "$@""#), &lock));
         place.wait_for_line("alive", "");
 
         job.signal(signal);
-        assert_eq!(job.code(), code, "{runner} {trap} {signal:?}");
+
+        assert_eq!(job.code(), status);
         assert_eq!(place.state("k"), "released");
         place.assert_quiet("alive");
     }
@@ -73,8 +76,8 @@ fn killed_job_is_named() {
     place.wait_for_line("log", "ready");
 
     cron.signal(Signal::TERM);
-    let line = place.wait_for_line("output", "has not stopped in time");
-    assert!(line.contains("job backup has not"), "{line}");
+
+    assert_contains(place.wait_for_line("output", "has not stopped in time"), "job backup has not");
 }
 
 #[test]
@@ -84,7 +87,6 @@ fn killed_shard_and_its_failed_check_are_named() {
     command.args(["--check", "test ! -e log", "--", "sh", "-c", IGNORES_SIGTERM]);
     let _member = place.logged(command);
 
-    let line = place.wait_for_line("output", "has not stopped in time");
-    assert!(line.contains("shard 0 has not"), "{line}");
+    assert_contains(place.wait_for_line("output", "has not stopped in time"), "shard 0 has not");
     place.wait_for_line("output", "shard 0: --check has ended with exit code 1");
 }
