@@ -1,4 +1,7 @@
-//! A lock that many want: who gets how many turns, how soon, and for how many requests (R13).
+//! A contended lock: how many turns each worker gets, how soon, and for how many requests (R13). A *turn* is one
+//! acquisition of the lock. Times that are plain numbers are in milliseconds.
+//!
+//! `CONTENTION=full` chooses sizes that take minutes.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -7,136 +10,244 @@ use dynamo_elector::testing::Fault;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use crate::checks::{assert_in_range, case};
 use crate::fixture::{lock_user, table};
 use crate::support::{millis, put, record, sleep, slow, text, within};
 use crate::workers::{clients, loops, requests, turn};
 
-/// `CONTENTION=full` chooses sizes that take minutes.
-fn size<T>(usual: T, full: T) -> T {
-    if std::env::var("CONTENTION").is_ok_and(|size| size == "full") { full } else { usual }
+const ROUND_TRIP: u64 = 20;
+
+fn is_full_size() -> bool {
+    std::env::var("CONTENTION").is_ok_and(|size| size == "full")
 }
+
+/// Workers that take one lock in a loop, spread evenly over the clients.
+#[derive(Debug)]
+struct Crowd {
+    clients: u64,
+    workers: u32,
+    /// The turns of each worker if the lock is shared evenly.
+    even_share: u32,
+}
+
+const USUAL_CROWDS: [Crowd; 4] = [
+    Crowd { clients: 1, workers: 8, even_share: 10 },
+    Crowd { clients: 2, workers: 8, even_share: 20 },
+    Crowd { clients: 8, workers: 8, even_share: 40 },
+    Crowd { clients: 3, workers: 80, even_share: 4 },
+];
+
+const FULL_CROWDS: [Crowd; 4] = [
+    Crowd { clients: 1, workers: 80, even_share: 100 },
+    Crowd { clients: 8, workers: 8, even_share: 100 },
+    Crowd { clients: 8, workers: 80, even_share: 100 },
+    Crowd { clients: 80, workers: 80, even_share: 100 },
+];
 
 #[tokio::test(start_paused = true)]
 async fn looping_workers_get_a_third_of_an_even_share() {
-    let usual = [(1, 8, 10), (2, 8, 20), (8, 8, 40), (3, 80, 4)];
-    for (processes, workers, each) in size(usual, [(1, 80, 100), (8, 8, 100), (8, 80, 100), (80, 80, 100)]) {
-        let all = clients(processes, 20).await;
-        let (turns, took) = loops(&all, workers as usize, 50, workers * each).await;
-        let (fewest, most, total) = (turns.iter().min().unwrap(), turns.iter().max().unwrap(), turns.iter().sum());
-        let sent = requests(&all);
-        println!("{workers} workers, {processes} clients: {fewest} to {most} of {total} turns, {took:?}, {sent:?}");
-        assert!(fewest * 3 >= each);
-        assert!(took <= millis(120) * total, "a turn takes 90 ms with its claim and its release");
+    const HOLD: u64 = 50;
+
+    for crowd in if is_full_size() { FULL_CROWDS } else { USUAL_CROWDS } {
+        let _case = case!(crowd);
+        let clients = clients(crowd.clients, ROUND_TRIP).await;
+
+        let (turns, took) = loops(&clients, crowd.workers as usize, HOLD, crowd.workers * crowd.even_share).await;
+
+        let fewest = *turns.iter().min().unwrap();
+        let most = *turns.iter().max().unwrap();
+        let total: u32 = turns.iter().sum();
+        let (reads, writes) = requests(&clients);
+        println!("{crowd:?}: {fewest} to {most} of {total} turns in {took:?}, {reads} reads, {writes} writes");
+        assert_in_range("the fewest turns of a worker", fewest, crowd.even_share.div_ceil(3)..);
+        // A turn takes at least 90 ms with its claim and its release.
+        assert_in_range("the time for all turns", took, ..=millis(120) * total);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn loop_without_rivals_loses_little_time() {
+    const WORKERS: usize = 1;
+    const TURNS: u32 = 100;
+
     for hold in [0, 50, 3_000] {
-        let all = clients(1, 20).await;
-        let (_, took) = loops(&all, 1, hold, 100).await;
-        let slowdown = took.div_duration_f64(millis(hold + 40) * 100);
-        println!("holds of {hold} ms: {slowdown:.3} times as long, {:?}", requests(&all));
-        assert!(slowdown <= 1.12);
+        let _case = case!(hold);
+        let clients = clients(1, ROUND_TRIP).await;
+
+        let (_, took) = loops(&clients, WORKERS, hold, TURNS).await;
+
+        let shortest_turn = millis(hold + 2 * ROUND_TRIP);
+        let slowdown = took.div_duration_f64(shortest_turn * TURNS);
+        let (reads, writes) = requests(&clients);
+        println!("holds of {hold} ms: {slowdown:.3} times as long, {reads} reads, {writes} writes");
+        assert_in_range("the slowdown", slowdown, ..=1.12);
     }
 }
 
-/// The waits of a client that now and then wants a lock, which two workers of another client take all the time.
-async fn waits_beside_a_loop(hold: u64, period: Option<Duration>, count: u64) -> Vec<Duration> {
-    let (all, mut waits) = (clients(2, 20).await, Vec::new());
-    let visits = async {
-        for visit in 0..count {
-            sleep(2 * hold + 700 + 137 * visit).await;
-            let (start, acquire) = (Instant::now(), all[1].acquire("job"));
-            let acquire = if let Some(period) = period { acquire.refresh_every(period) } else { acquire };
-            let lock = within(60_000 + 6 * hold, acquire).await.unwrap();
-            waits.push(start.elapsed());
-            lock.release().await.unwrap();
+/// A visitor wants the lock now and then, while two workers of another client take the lock in a loop.
+#[derive(Debug)]
+struct Visits {
+    count: u64,
+    /// For how long a looping worker holds the lock in each turn.
+    hold: u64,
+    /// A fixed period for the visitor's reads, in place of the client's own pacing.
+    read_period: Option<Duration>,
+}
+
+impl Visits {
+    /// Returns how long the visitor has waited for the lock at each visit.
+    async fn waits(&self) -> Vec<Duration> {
+        const LOOPING_WORKERS: usize = 2;
+        let clients = clients(2, ROUND_TRIP).await;
+        let looping_client = &clients[..1];
+        let visitor = &clients[1];
+
+        let mut waits = Vec::new();
+        let visits = async {
+            for visit in 0..self.count {
+                // Each visit begins at another phase of the loop.
+                sleep(2 * self.hold + 700 + 137 * visit).await;
+
+                let start = Instant::now();
+                let mut acquire = visitor.acquire("job");
+                if let Some(period) = self.read_period {
+                    acquire = acquire.refresh_every(period);
+                }
+                let lock = within(60_000 + 6 * self.hold, acquire).await.unwrap();
+                waits.push(start.elapsed());
+                lock.release().await.unwrap();
+            }
+        };
+        tokio::select! { biased;
+            () = visits => {}
+            _ = loops(looping_client, LOOPING_WORKERS, self.hold, u32::MAX) => {}
         }
-    };
-    tokio::select! { biased;
-        () = visits => {}
-        _ = loops(&all[..1], 2, hold, u32::MAX) => {}
+
+        println!("{self:?}: {waits:?}");
+        waits
     }
-    println!("holds of {hold} ms, reads every {period:?}: {waits:?}");
-    waits
 }
 
 #[tokio::test(start_paused = true)]
 async fn looping_client_leaves_another_one_a_turn() {
-    for (hold, count) in [(50, 6), (2_000, 2), (45_000, 1)] {
-        let waits = waits_beside_a_loop(hold, None, count).await;
-        assert!(waits.iter().all(|wait| *wait <= millis(2_200 + 6 * hold)));
+    for visits in [
+        Visits { count: 6, hold: 50, read_period: None },
+        Visits { count: 2, hold: 2_000, read_period: None },
+        Visits { count: 1, hold: 45_000, read_period: None },
+    ] {
+        let _case = case!(visits);
+
+        let longest_wait = visits.waits().await.into_iter().max().unwrap();
+
+        assert_in_range("the visitor's longest wait", longest_wait, ..=millis(2_200 + 6 * visits.hold));
     }
 }
 
-/// The Java client reads once a second, and claims what it finds free.
+/// The visitor behaves like Amazon's Java client, which reads once per second and claims a lock that it finds free.
 #[tokio::test(start_paused = true)]
 async fn looping_client_does_not_starve_a_slow_poller() {
-    let count = size(8, 40);
-    let waits = waits_beside_a_loop(200, Some(millis(1_000)), count).await;
-    assert!(waits.iter().sum::<Duration>() <= millis(15_000 * count));
+    let count = if is_full_size() { 40 } else { 8 };
+    let visits = Visits { count, hold: 200, read_period: Some(millis(1_000)) };
+
+    let total_wait: Duration = visits.waits().await.iter().sum();
+
+    assert_in_range("the sum of the visitor's waits", total_wait, ..=millis(15_000 * count));
 }
 
-/// A client that reads once a second needs 500 ms on average.
+/// For comparison, a client that reads once per second notices a release after 500 ms on average.
 #[tokio::test(start_paused = true)]
 async fn release_is_noticed_sooner_after_a_shorter_hold() {
-    for (longest, limit) in [(2_000, 170), (30_000, 450), (65_000, 500), (100_000, 450)] {
-        let (all, mut total) = (clients(2, 20).await, Duration::ZERO);
-        for step in 0..64 {
-            let lock = all[0].acquire("job").await.unwrap();
-            let waiter = tokio::spawn(all[1].acquire("job").into_future());
-            sleep(longest - longest / 149 * step).await;
-            let released = Instant::now();
+    const HANDOFFS: u32 = 64;
+    struct Case {
+        longest_hold: u64,
+        max_mean_handoff: u64,
+    }
+
+    for Case { longest_hold, max_mean_handoff } in [
+        Case { longest_hold: 2_000, max_mean_handoff: 170 },
+        Case { longest_hold: 30_000, max_mean_handoff: 450 },
+        Case { longest_hold: 65_000, max_mean_handoff: 500 },
+        Case { longest_hold: 100_000, max_mean_handoff: 450 },
+    ] {
+        let _case = case!(longest_hold);
+        let clients = clients(2, ROUND_TRIP).await;
+
+        let mut total = Duration::ZERO;
+        for step in 0..u64::from(HANDOFFS) {
+            let lock = clients[0].acquire("job").await.unwrap();
+            let waiter = tokio::spawn(clients[1].acquire("job").into_future());
+            // Each hold is a little shorter, so that it ends at another phase of the waiter's reads.
+            sleep(longest_hold - longest_hold / 149 * step).await;
+
+            let released_at = Instant::now();
             drop(lock);
             let lock = waiter.await.unwrap().unwrap();
-            total += released.elapsed();
+            total += released_at.elapsed();
             lock.release().await.unwrap();
         }
-        println!("holds of nearly {longest} ms: a handoff takes {:?}", total / 64);
-        assert!(total / 64 <= millis(limit));
+
+        let mean = total / HANDOFFS;
+        println!("holds of nearly {longest_hold} ms: a handoff takes {mean:?}");
+        assert_in_range("the mean time of a handoff", mean, ..=millis(max_mean_handoff));
     }
 }
 
-/// Amazon's Java client reads strongly consistently once a second, which costs as much as 480 of these reads.
+/// Amazon's Java client sends a strongly consistent read once per second. In the time of 100 heartbeats, that costs as
+/// much as 480 of this client's eventually consistent reads.
 #[tokio::test(start_paused = true)]
 async fn waiter_of_a_long_hold_pays_less_than_the_java_client() {
-    let all = clients(2, 20).await;
-    let count = async {
-        sleep(100).await;
-        let _waiter = tokio::spawn(all[1].acquire("job").into_future());
-        sleep(60_000).await;
-        let (early, _) = requests(&all[1..]);
-        sleep(250_000).await;
-        (early, requests(&all[1..]).0 - early)
+    let clients = clients(2, ROUND_TRIP).await;
+    let waiters_reads = || {
+        let (reads, _) = requests(&clients[1..]);
+        reads
     };
-    let (_, (early, late)) = tokio::join!(turn(&all[0], 311_000), count);
-    println!("{early} reads in the first minute, then {late} in 100 heartbeats");
-    assert!(early <= 150, "{early} reads in the first minute");
-    assert!((250..=420).contains(&late), "{late} reads in 100 heartbeats");
+
+    let wait = async {
+        sleep(100).await;
+        let _waiter = tokio::spawn(clients[1].acquire("job").into_future());
+        sleep(60_000).await;
+        let early_reads = waiters_reads();
+        sleep(250_000).await;
+        (early_reads, waiters_reads() - early_reads)
+    };
+    let (_, (early_reads, later_reads)) = tokio::join!(turn(&clients[0], 311_000), wait);
+
+    println!("{early_reads} reads in the first minute, then {later_reads} in 100 heartbeats");
+    assert_in_range("the reads in the first minute", early_reads, ..=150);
+    assert_in_range("the reads in the next 100 heartbeats", later_reads, 250..=420);
 }
 
+/// A waiter reads more often at the start of its wait. These additional reads have one budget for the whole client.
 #[tokio::test(start_paused = true)]
 async fn many_waiting_keys_share_the_early_reads() {
-    let (all, count) = (clients(1, 20).await, size(300, 10_000));
+    let clients = clients(1, ROUND_TRIP).await;
+    let count = if is_full_size() { 10_000 } else { 300 };
     let keys = || (0..count).map(|number| format!("job-{number}"));
     for key in keys() {
-        let mut item = record("v1", "60s");
-        item[0] = ("key", text(&key));
-        put(&all[0].engine, &item).await;
+        let mut held_by_third_party = record("v1", "60s");
+        held_by_third_party[0] = ("key", text(&key));
+        put(&clients[0].engine, &held_by_third_party).await;
     }
-    join_all(keys().map(|key| all[0].acquire(key).wait_up_to(millis(3_000)).into_future())).await;
-    let (reads, writes) = requests(&all);
+
+    join_all(keys().map(|key| clients[0].acquire(key).wait_up_to(millis(3_000)).into_future())).await;
+
+    let (reads, writes) = requests(&clients);
     println!("{count} keys: {reads} reads in 3 s");
-    assert!((2 * count..=3 * (count + 500)).contains(&reads), "{reads} reads of {count} keys");
+    assert_in_range("the reads in three seconds", reads, 2 * count..=3 * (count + 500));
     assert_eq!(writes, 0);
 }
 
-/// Deleted records have no tokens, which show other waiters that the lock has changed hands.
+/// A waiter learns from the fencing token that the lock has changed hands, but a deleted record keeps no fencing token.
 #[tokio::test(start_paused = true)]
 async fn clients_take_turns_despite_deleted_records_and_faults() {
+    const WORKERS: usize = 6;
+    const HOLD: u64 = 50;
+    const TURNS: u32 = 180;
+
     for deletes in [true, false] {
-        let (engine, mut all) = (table().await, Vec::new());
+        let _case = case!(deletes);
+        let engine = table().await;
+        let mut clients = Vec::new();
         for seed in 1..=3 {
             let client = lock_user().on(&engine).seed(seed).with(|settings| settings.delete_on_release(deletes)).await;
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -146,10 +257,12 @@ async fn clients_take_turns_despite_deleted_records_and_faults() {
                 2..10 => Fault::StaleRead,
                 _ => slow(rng.u64(1..20), rng.u64(1..20)),
             });
-            all.push(client);
+            clients.push(client);
         }
-        let (turns, took) = loops(&all, 6, 50, 180).await;
+
+        let (turns, took) = loops(&clients, WORKERS, HOLD, TURNS).await;
+
         println!("deletes: {deletes}: {turns:?} in {took:?}");
-        assert!(turns.iter().all(|turns| *turns >= 10));
+        assert_in_range("the fewest turns of a worker", *turns.iter().min().unwrap(), 10..);
     }
 }

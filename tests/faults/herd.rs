@@ -1,66 +1,79 @@
-//! Many followers that wake up at the same moment.
+//! The requests of many followers that react to the same event. Times that are plain numbers are in milliseconds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, Timing};
 use tokio::time::Instant;
 
-use super::pair::{LEASE, VALIDITY};
+use crate::checks::{assert_in_range, assert_leads, is_update};
 use crate::fixture::plain;
-use crate::support::{Idle, millis, sleep, within};
+use crate::pair::{LEASE, VALIDITY};
+use crate::support::{Idle, cut, millis, sleep, within};
 
-/// The number of requests and writes at each moment.
-#[derive(Clone)]
-struct Traffic {
-    start: Instant,
-    sent: Arc<Mutex<BTreeMap<Duration, (u32, u32)>>>,
+const FOLLOWERS: u64 = 200;
+
+#[derive(Default)]
+struct Counts {
+    requests: u64,
+    /// The writes among the requests.
+    writes: u64,
 }
 
-impl Traffic {
+/// One network that all followers share. It counts the requests of each moment.
+struct SharedNetwork {
+    faults: Faults,
+    sent: Arc<Mutex<BTreeMap<Instant, Counts>>>,
+}
+
+impl SharedNetwork {
     fn new() -> Self {
-        Self { start: Instant::now(), sent: Arc::default() }
+        let network = Self { faults: Faults::none(), sent: Arc::default() };
+        network.inject(Fault::Deliver);
+        network
     }
 
-    fn script(&self, faults: &Faults, fault: Fault) {
-        let traffic = self.clone();
-        faults.set(move |call| {
-            let mut sent = traffic.sent.lock().unwrap();
-            let (requests, writes) = sent.entry(traffic.start.elapsed()).or_default();
-            *requests += 1;
-            *writes += u32::from(call.operation == "UpdateItem");
+    /// Makes every further request meet `fault`.
+    fn inject(&self, fault: Fault) {
+        let sent = Arc::clone(&self.sent);
+        self.faults.set(move |call| {
+            let mut sent = sent.lock().unwrap();
+            let counts = sent.entry(Instant::now()).or_default();
+            counts.requests += 1;
+            counts.writes += u64::from(is_update(call));
             fault.clone()
         });
     }
 
-    /// Requests, and writes among them, in the `length` milliseconds from `from` on.
-    fn during(&self, from: Instant, length: u64) -> (u32, u32) {
-        let from = from - self.start;
-        let sent = self.sent.lock().unwrap();
-        let within = sent.range(from..from + millis(length)).map(|(_, counts)| counts);
-        within.fold((0, 0), |(requests, writes), (more, of_them)| (requests + more, writes + of_them))
+    /// Counts the requests in the period of this `length` that begins at `from`.
+    fn sent_during(&self, from: Instant, length: u64) -> Counts {
+        let mut total = Counts::default();
+        for (_, counts) in self.sent.lock().unwrap().range(from..from + millis(length)) {
+            total.requests += counts.requests;
+            total.writes += counts.writes;
+        }
+        total
     }
 
-    /// The most requests within any second of this time.
-    fn worst_second(&self, from: Instant, length: u64) -> u32 {
-        (0..length / 50).map(|step| self.during(from + millis(step * 50), 1_000).0).max().unwrap_or(0)
+    /// The most requests within any second that begins in this period.
+    fn busiest_second(&self, from: Instant, length: u64) -> u64 {
+        let starts = (0..length / 50).map(|step| from + millis(step * 50));
+        starts.map(|start| self.sent_during(start, 1_000).requests).max().unwrap_or(0)
     }
 }
 
-/// Replicas of one election. The first one leads, and all others share one network.
+/// The replicas of one election.
 struct Fleet {
-    leader: (Faults, Elector),
-    others: Faults,
+    first_leader: Elector,
+    leader_network: Faults,
     followers: Vec<Elector>,
-    traffic: Traffic,
+    network: SharedNetwork,
 }
 
 impl Fleet {
-    async fn new(size: u64, timing: Timing) -> Self {
+    async fn new(follower_count: u64, timing: Timing) -> Self {
         let engine = Embedded::in_memory().unwrap();
-        let (own, others) = (Faults::none(), Faults::none());
         let start = async |faults: &Faults, seed| {
             let settings = plain(&engine, faults).create_table().owner(format!("node-{seed}")).simulated(seed);
             let locks = settings.timing(timing).build().await.unwrap();
@@ -68,119 +81,137 @@ impl Fleet {
             drop(elector.start(Idle).unwrap());
             elector
         };
-        let leader = start(&own, 1).await;
-        within(5_000, leader.wait_for_leadership()).await.unwrap();
-        let traffic = Traffic::new();
-        traffic.script(&others, Fault::Deliver);
+
+        let leader_network = Faults::none();
+        let first_leader = start(&leader_network, 1).await;
+        within(5_000, first_leader.wait_for_leadership()).await.unwrap();
+
+        let network = SharedNetwork::new();
         let mut followers = Vec::new();
-        for seed in 0..size {
+        for index in 0..follower_count {
             // A rollout starts the replicas one after the other.
             sleep(3).await;
-            followers.push(start(&others, seed + 2).await);
+            followers.push(start(&network.faults, index + 2).await);
         }
         sleep(5_000).await;
-        Self { leader: (own, leader), others, followers, traffic }
+
+        Self { first_leader, leader_network, followers, network }
     }
 
     fn leaders(&self) -> usize {
-        let all = self.followers.iter().chain([&self.leader.1]);
-        all.filter(|elector| elector.status().latest().is_leader()).count()
+        let electors = self.followers.iter().chain([&self.first_leader]);
+        electors.filter(|elector| elector.status().latest().is_leader()).count()
     }
 
-    async fn wait_for_leader(&self, bound: u64) -> Instant {
+    async fn wait_for_leader(&self, bound: u64) {
         let start = Instant::now();
         while self.leaders() == 0 {
             sleep(5).await;
-            assert!(start.elapsed() <= millis(bound), "no leader after {:?}", start.elapsed());
+            assert_in_range("the time without a leader", start.elapsed(), ..=millis(bound));
         }
-        Instant::now()
     }
 }
 
-const FOLLOWERS: u64 = 200;
-
-/// The record expires for all followers at nearly the same moment. Each claims at most once, one wins, and the others
+/// The lease of a dead leader expires for all followers at nearly the same moment. One follower wins, and the others
 /// look for its heartbeats.
 #[tokio::test(start_paused = true)]
 async fn two_hundred_followers_claim_at_most_once_each() {
     fastrand::seed(1);
     let fleet = Fleet::new(FOLLOWERS, Timing::default()).await;
-    let (before, writes) = fleet.traffic.during(Instant::now() - millis(4_000), 4_000);
-    assert!(writes == 0 && before <= 1_000, "{before} reads in four seconds");
-    fleet.leader.0.set(|_| Fault::LoseRequest);
-    let died = Instant::now();
+    let before = fleet.network.sent_during(Instant::now() - millis(4_000), 4_000);
+    assert_in_range("the requests in four seconds of steady state", before.requests, ..=1_000);
+    assert_eq!(before.writes, 0);
+
+    cut(&fleet.leader_network);
+    let died_at = Instant::now();
     sleep(VALIDITY).await;
     assert_eq!(fleet.leaders(), 0);
-    let won = fleet.wait_for_leader(LEASE).await;
+    fleet.wait_for_leader(LEASE).await;
+    let elected_at = Instant::now();
     sleep(12_000).await;
     assert_eq!(fleet.leaders(), 1);
-    let (_, claims) = fleet.traffic.during(died, 12_000);
-    let worst = fleet.traffic.worst_second(died, 20_000);
-    println!("{FOLLOWERS} followers, the leader dies: {claims} writes, at most {worst} requests in a second");
-    // The winner's renewals are included.
-    assert!(claims <= u32::try_from(FOLLOWERS).unwrap() + 3, "{claims} writes");
-    assert!(
-        worst <= 5 * u32::try_from(FOLLOWERS).unwrap(),
-        "{worst} requests in a second: a claim each, reads for a missing heartbeat, and a search for the next leader's heartbeats"
-    );
-    let (after, writes) = fleet.traffic.during(won + millis(10_000), 2_000);
-    assert!(after <= 500 && writes <= 1, "back to the usual rate: {after} requests, {writes} writes");
+
+    let writes = fleet.network.sent_during(died_at, 12_000).writes;
+    let peak = fleet.network.busiest_second(died_at, 20_000);
+    println!("{FOLLOWERS} followers, the leader dies: {writes} writes, at most {peak} requests in a second");
+    // The winner's renewals are among the writes.
+    assert_in_range("the writes of the failover", writes, ..=FOLLOWERS + 3);
+    // Each follower reads for the missing heartbeat, claims, and searches for the next leader's heartbeats.
+    assert_in_range("the requests in the busiest second", peak, ..=5 * FOLLOWERS);
+
+    let after = fleet.network.sent_during(elected_at + millis(10_000), 2_000);
+    assert_in_range("the requests in two seconds after the failover", after.requests, ..=500);
+    assert_in_range("the writes in two seconds after the failover", after.writes, ..=1);
 }
 
-/// All replicas are cut off until the lease has expired and the back-off has reached its maximum. They all reconnect at
-/// the same moment.
+/// All replicas are cut off until the lease has expired and the backoff has reached its maximum. Then all followers
+/// reconnect at the same moment.
 #[tokio::test(start_paused = true)]
 async fn two_hundred_followers_recover_without_request_burst() {
     fastrand::seed(2);
     let fleet = Fleet::new(FOLLOWERS, Timing::default()).await;
-    fleet.traffic.script(&fleet.others, Fault::LoseRequest);
-    fleet.leader.0.set(|_| Fault::LoseRequest);
+
+    fleet.network.inject(Fault::LoseRequest);
+    cut(&fleet.leader_network);
     sleep(20_000).await;
-    let outage = fleet.traffic.worst_second(Instant::now() - millis(5_000), 4_000);
+    let outage_peak = fleet.network.busiest_second(Instant::now() - millis(5_000), 4_000);
     assert_eq!(fleet.leaders(), 0);
-    fleet.traffic.script(&fleet.others, Fault::Deliver);
-    let back = Instant::now();
+
+    fleet.network.inject(Fault::Deliver);
+    let recovered_at = Instant::now();
     fleet.wait_for_leader(2_000).await;
     sleep(12_000).await;
     assert_eq!(fleet.leaders(), 1);
-    let (_, writes) = fleet.traffic.during(back, 6_000);
-    let worst = fleet.traffic.worst_second(back, 12_000);
-    println!(
-        "{FOLLOWERS} followers in an outage: at most {outage} requests in a second; after it {writes} writes, at most {worst}"
-    );
-    // The requests that each replica had in flight, and a search for the next leader's heartbeats.
-    assert!(outage <= 250 && worst <= 5 * 200 + 10, "{outage} and {worst} requests in a second");
-    assert!(writes <= 10, "replicas read before they claim: {writes} writes");
-    let (after, _) = fleet.traffic.during(back + millis(10_000), 2_000);
-    assert!(after <= 500, "back to the usual rate: {after} requests in two seconds");
+
+    let writes = fleet.network.sent_during(recovered_at, 6_000).writes;
+    let recovery_peak = fleet.network.busiest_second(recovered_at, 12_000);
+    println!("{FOLLOWERS} followers in an outage: at most {outage_peak} requests in a second");
+    println!("after the outage: {writes} writes, at most {recovery_peak} requests in a second");
+    assert_in_range("the requests in the outage's busiest second", outage_peak, ..=250);
+    // Each follower repeats the requests that it had in flight, and searches for the next leader's heartbeats.
+    assert_in_range("the requests in the recovery's busiest second", recovery_peak, ..=5 * FOLLOWERS + 10);
+    // Few followers claim, because each reads first.
+    assert_in_range("the writes of the recovery", writes, ..=10);
+
+    let after = fleet.network.sent_during(recovered_at + millis(10_000), 2_000);
+    assert_in_range("the requests in two seconds after the recovery", after.requests, ..=500);
 }
 
-/// The store's name cannot be resolved for three hours. The request rate does not grow, and returns to one read per
-/// poll or heartbeat afterwards.
+/// The followers can't resolve the store's name for three hours. Their request rate does not grow, and returns to one
+/// read per poll or heartbeat afterwards.
 #[tokio::test(start_paused = true)]
 async fn dns_failure_does_not_increase_request_rate() {
+    const FOLLOWERS: u64 = 3;
+    const POLL: u64 = 10_000;
+    const MINUTE: u64 = 60_000;
     fastrand::seed(3);
-    let (lease, poll) = (millis(100_000), 10_000);
-    let timing = Timing::builder().lease(lease).operation_timeout(millis(2_000)).poll(millis(poll)).build().unwrap();
-    let fleet = Fleet::new(3, timing).await;
-    fleet.traffic.script(&fleet.others, Fault::ConnectError);
-    let start = Instant::now();
-    sleep(3 * 3_600_000).await;
-    let first = fleet.traffic.during(start + millis(600_000), 1_200_000).0;
-    let last = fleet.traffic.during(Instant::now() - millis(1_200_000), 1_200_000).0;
-    println!(
-        "three followers without DNS, a poll every ten seconds: {first} requests in twenty minutes, and {last} three hours later"
-    );
-    // One request in three quarters of a poll, and no claims, because the record cannot be read.
-    assert!(first <= 3 * 160 + 10 && last <= first + first / 10, "{first} and then {last}");
-    assert!(fleet.followers.iter().all(|follower| follower.health().is_live), "a restart does not fix DNS");
-    assert!(fleet.leader.1.status().latest().is_leader(), "the leader still reaches the store");
-    fleet.traffic.script(&fleet.others, Fault::Deliver);
-    let back = Instant::now();
-    sleep(10 * poll).await;
-    let (requests, writes) = fleet.traffic.during(back, 10 * poll);
-    // One read per poll, and sometimes a few to find the heartbeats.
-    assert!(requests <= 3 * (10 + 8) && writes <= 2 * 3, "{requests} requests, {writes} writes");
+    let timing = Timing::builder().lease(millis(100_000)).operation_timeout(millis(2_000)).poll(millis(POLL));
+    let fleet = Fleet::new(FOLLOWERS, timing.build().unwrap()).await;
+
+    fleet.network.inject(Fault::ConnectError);
+    let failed_at = Instant::now();
+    sleep(180 * MINUTE).await;
+
+    let early = fleet.network.sent_during(failed_at + millis(10 * MINUTE), 20 * MINUTE).requests;
+    let late = fleet.network.sent_during(Instant::now() - millis(20 * MINUTE), 20 * MINUTE).requests;
+    println!("three followers without DNS: {early} requests in twenty minutes, and {late} three hours later");
+    // A follower sends one request in three quarters of a poll. It does not claim, because it can't read the record.
+    let per_follower = 20 * MINUTE / (POLL * 3 / 4);
+    assert_in_range("the requests in twenty early minutes", early, ..=FOLLOWERS * per_follower + 10);
+    assert_in_range("the requests in the last twenty minutes", late, ..=early + early / 10);
+    for follower in &fleet.followers {
+        assert!(follower.health().is_live, "a restart does not fix DNS: {:?}", follower.health());
+    }
+    assert_leads(&fleet.first_leader);
+
+    fleet.network.inject(Fault::Deliver);
+    let recovered_at = Instant::now();
+    sleep(10 * POLL).await;
+
+    // A follower reads once per poll, and up to eight more times to find the heartbeats.
+    let after = fleet.network.sent_during(recovered_at, 10 * POLL);
+    assert_in_range("the requests in ten polls", after.requests, ..=FOLLOWERS * (10 + 8));
+    assert_in_range("the writes in ten polls", after.writes, ..=FOLLOWERS * 2);
     for follower in &fleet.followers {
         assert_eq!(follower.status().latest().last_error, None);
     }

@@ -1,7 +1,7 @@
-//! Faults of the network, the store and the record, with a real elector and the real SDK. Some come at random from a
-//! seed, and each has its own test. The lists below summarise them.
+//! Faults of the network, the store and the record, with a real elector and the real SDK. Each fault has its own test,
+//! and further tests mix the faults at random from a seed.
 //!
-//! It computes for minutes, so `cargo test` leaves it out: `cargo test --profile sweeps --test faults`.
+//! The suite computes for minutes, so `cargo test` leaves it out: `cargo test --profile sweeps --test faults`.
 //!
 //! This suite and the others provoke each of the following faults, and expect the result after the colon. "Stops" means
 //! that `is_valid()` turns `false` and the cancellation token fires at the deadline, before another process can lead.
@@ -14,17 +14,18 @@
 //! - A claim or heartbeat is applied without a response: the client recognises its write, and counts the lease from the
 //!   first send.
 //! - A write is repeated, or arrives after a newer one: nothing changes.
-//! - A release has no response: it is repeated until the lease is over.
+//! - A release has no response: the client repeats it until the lease is over.
 //! - A release meets a renewal in flight: the release's condition also accepts that renewal's version, so it need not
 //!   wait.
 //! - Slow responses or an outage, within bounds: the leader continues, and `at_risk()` completes.
-//! - The same beyond those bounds, or a partition in either direction: the leader stops, and reports `unavailable`.
+//! - Slow responses or an outage beyond those bounds, or a partition in either direction: the leader stops, and reports
+//!   `unavailable`.
 //! - A follower is cut off, or reads stale records: the leader is unaffected.
 //! - Writes are throttled or denied while reads succeed: the leader stops; claims slow down to one in ten polls.
 //! - A follower lacks the permission to write: it is unready, and names the permission.
 //! - A replica lacks the permissions for its schedule: it is unready, names key and policy, and leaves the election to
 //!   others.
-//! - A renewal conflicts with a transaction: it is repeated at once.
+//! - A renewal conflicts with a transaction: the leader repeats the renewal immediately.
 //! - A credentials provider fails, panics or hangs: the leader continues while its last credentials are valid.
 //! - Garbage, proxy pages or empty responses: no lease is won or extended.
 //! - DNS fails for hours: each candidate sends one or two requests a poll.
@@ -86,4 +87,5 @@ mod tables;
 mod timing;
 mod world;
 
+use dynamo_elector_rig::checks;
 use dynamo_elector_rig::simulated::{fixture, fleet, roles, support, workers};

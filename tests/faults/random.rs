@@ -1,4 +1,5 @@
-//! Random faults: seeds of four minutes on three replicas, whose leaders write to a resource that checks the fence.
+//! Three replicas meet random faults for four minutes per seed. Their leaders write to a resource that checks the
+//! fence.
 
 mod network;
 mod worker;
@@ -12,12 +13,12 @@ use tokio::time::Instant;
 
 use self::network::{NetworkFaults, Stage};
 use self::worker::{Resource, Worker, Writes};
+use crate::checks::{assert_in_range, case};
 use crate::fixture::fence_record;
-use crate::support::{millis, number, sleep, text};
+use crate::support::{millis, number, seconds, sleep, text};
 use crate::world::{Outcome, Replica, World, replayed_seed};
 
 const REPLICAS: usize = 3;
-const MINUTES: u64 = 4;
 const SEEDS: u64 = 2;
 
 /// Half of the seeds use a fence record.
@@ -25,13 +26,45 @@ fn has_fence_record(seed: u64) -> bool {
     seed.is_multiple_of(2)
 }
 
-/// I6: `(L or 1.25 L)/(1-rho) + P + 4A`, and the retry cap of `P`. No record here belongs to a third party. A fence
-/// record adds a read, a seal, and the delay after a failed seal.
+/// The time within which a replica must lead after the last fault (I6). No record here belongs to a third party, so the
+/// lease needs no margin.
 fn liveness_bound(seed: u64) -> Duration {
     let timing = Timing::default();
-    let fence =
-        if has_fence_record(seed) { timing.operation_timeout() * 2 + timing.poll() * 10 } else { Duration::ZERO };
-    fence + timing.lease().div_f64(1.0 - timing.max_drift()) + timing.poll() * 2 + timing.operation_timeout() * 4
+    let lease_on_slow_clock = timing.lease().div_f64(1.0 - timing.max_drift());
+    let poll_and_longest_backoff = timing.poll() * 2;
+    let bound = lease_on_slow_clock + poll_and_longest_backoff + timing.operation_timeout() * 4;
+    if !has_fence_record(seed) {
+        return bound;
+    }
+
+    // A fence record adds a read, a seal, and the delay after a failed seal.
+    bound + timing.operation_timeout() * 2 + timing.poll() * 10
+}
+
+/// What an operator asks of the election.
+#[derive(Debug, Clone, Copy)]
+enum Instruction {
+    Transfer,
+    HandOff,
+    Resign,
+    Resume,
+    Pause,
+    PauseAfterTerm,
+}
+
+impl Instruction {
+    fn random(rng: &mut fastrand::Rng, stage: Stage) -> Self {
+        // The later stages have no pauses, because the election must have a leader at the end.
+        let choices = if stage == Stage::Everything { 0..8 } else { 0..6 };
+        match rng.u32(choices) {
+            0..=2 => Self::Transfer,
+            3 => Self::HandOff,
+            4 => Self::Resign,
+            5 => Self::Resume,
+            6 => Self::Pause,
+            _ => Self::PauseAfterTerm,
+        }
+    }
 }
 
 /// The election `e`, and the source of its faults.
@@ -40,72 +73,86 @@ struct Election<'a> {
     rng: fastrand::Rng,
     stage: Arc<Mutex<Stage>>,
     resource: Arc<Resource>,
-    /// By index. The owner name stays, and the process changes.
+    /// The running process of each owner name. After a crash, a new process takes the same index.
     replicas: Vec<Replica>,
 }
 
 impl<'a> Election<'a> {
     async fn new(world: &'a mut World) -> Self {
-        let (rng, resource) = (fastrand::Rng::with_seed(world.seed), Arc::new(Resource::new(world)));
+        let rng = fastrand::Rng::with_seed(world.seed);
+        let resource = Arc::new(Resource::new(world));
         let stage = Arc::new(Mutex::new(Stage::Everything));
+
         let mut election = Self { world, rng, stage, resource, replicas: Vec::new() };
         for index in 0..REPLICAS {
-            let replica = election.start(index).await;
+            let replica = election.start_replica(index).await;
             election.replicas.push(replica);
         }
         election
     }
 
-    async fn start(&mut self, index: usize) -> Replica {
-        let settings = if has_fence_record(self.world.seed) { fence_record } else { std::convert::identity };
-        let mut replica = self.world.start(index, settings).await;
+    async fn start_replica(&mut self, index: usize) -> Replica {
+        let configure = if has_fence_record(self.world.seed) { fence_record } else { std::convert::identity };
+        let mut replica = self.world.start(index, configure).await;
         let elector = Elector::builder(&replica.locks, "e").build().unwrap();
-        replica.join(&elector);
-        let (mut network, stage) = (NetworkFaults::new(self.rng.fork()), Arc::clone(&self.stage));
+        replica.add_elector(&elector);
+
+        let mut network = NetworkFaults::new(self.rng.fork());
+        let stage = Arc::clone(&self.stage);
         replica.set_network(move || network.next(*stage.lock().unwrap()));
+
         let worker = Worker { name: replica.name.clone(), resource: Arc::clone(&self.resource), rng: self.rng.fork() };
         drop(elector.start(worker).unwrap());
         replica
     }
 
-    /// Runs for this time with the faults of this stage, and checks exclusion throughout.
+    /// Runs for `time` with the faults of `stage`, and checks mutual exclusion throughout.
     async fn run(&mut self, stage: Stage, time: Duration) {
         *self.stage.lock().unwrap() = stage;
         let until = Instant::now() + time;
         while Instant::now() < until {
             self.world.step(50).await;
-            if stage == Stage::Calm {
-                continue;
-            }
-            let index = self.rng.usize(0..self.replicas.len());
-            match self.rng.u32(0..2_400) {
-                0..=3 => self.crash(index).await,
-                4..=9 => self.suspend(),
-                10..=21 => self.hand_off(),
-                // Without a fence record there is no guarantee after a stopped clock.
-                22..=31 if stage == Stage::Everything && has_fence_record(self.world.seed) => {
-                    self.replicas[index].stand_still(millis(self.rng.u64(500..20_000)));
-                }
-                32..=45 => self.instruct(index, stage),
-                46..=47 if stage == Stage::Everything => self.damage_instruction().await,
-                _ => {}
+            if stage != Stage::Calm {
+                self.disturb(stage).await;
             }
         }
     }
 
-    /// Another process starts with the same owner name at once.
-    async fn crash(&mut self, index: usize) {
-        let next = self.start(index).await;
-        let dead = std::mem::replace(&mut self.replicas[index], next);
-        let elector = dead.elector().clone();
-        dead.crash(60_000, async move { _ = elector.shutdown().await });
+    /// Causes a random event in about one of 50 calls.
+    async fn disturb(&mut self, stage: Stage) {
+        let index = self.rng.usize(0..REPLICAS);
+        match self.rng.u32(0..2_400) {
+            0..=3 => self.crash_and_restart(index).await,
+            4..=9 => self.suspend_leader(),
+            10..=21 => self.hand_off(),
+            // Without a fence record there is no guarantee after a stopped clock.
+            22..=31 if stage == Stage::Everything && has_fence_record(self.world.seed) => {
+                self.replicas[index].stand_still(millis(self.rng.u64(500..20_000)));
+            }
+            32..=45 => self.instruct(index, stage),
+            46..=47 if stage == Stage::Everything => self.damage_instruction().await,
+            _ => {}
+        }
+    }
+
+    /// Crashes a replica, and immediately starts another process with the same owner name.
+    async fn crash_and_restart(&mut self, index: usize) {
+        let replacement = self.start_replica(index).await;
+        let crashed = std::mem::replace(&mut self.replicas[index], replacement);
+
+        let elector = crashed.elector().clone();
+        crashed.crash(60_000, async move { _ = elector.shutdown().await });
     }
 
     fn leader(&self) -> Option<Replica> {
         self.replicas.iter().find(|replica| replica.leads()).cloned()
     }
 
-    fn suspend(&mut self) {
+    fn leader_name(&self) -> Option<String> {
+        self.leader().map(|leader| leader.name)
+    }
+
+    fn suspend_leader(&mut self) {
         if let Some(leader) = self.leader() {
             leader.suspend(millis(self.rng.u64(500..20_000)));
         }
@@ -118,66 +165,73 @@ impl<'a> Election<'a> {
         }
     }
 
-    /// An operator on this machine instructs the election, and may lose patience at any moment.
+    /// An operator on the machine of this replica sends a random instruction, and cancels the call at a random moment.
     fn instruct(&mut self, index: usize, stage: Stage) {
         let operator = self.replicas[index].locks.operator("alice").wait(millis(self.rng.u64(0..20_000)));
-        let nominee = format!("node-{}", self.rng.usize(0..self.replicas.len()));
-        // At last, the election must not be paused.
-        let what = self.rng.u32(0..if stage == Stage::Everything { 8 } else { 6 });
-        let patience = millis(self.rng.u64(0..20_000));
-        self.replicas[index].note(&format!("instruction {what}, perhaps for {nominee}"));
-        tokio::spawn(tokio::time::timeout(patience, async move {
-            match what {
-                0..=2 => operator.transfer("e", nominee).await.map(drop),
-                3 => operator.hand_off("e").await.map(drop),
-                4 => operator.resign("e").await.map(drop),
-                5 => operator.resume("e").await.map(drop),
-                6 => operator.pause("e").await.map(drop),
-                _ => operator.pause_after_term("e").await.map(drop),
+        let nominee = format!("node-{}", self.rng.usize(0..REPLICAS));
+        let instruction = Instruction::random(&mut self.rng, stage);
+        let cancel_after = millis(self.rng.u64(0..20_000));
+        self.replicas[index].note(&format!("instructs {instruction:?}; the nominee of a transfer is {nominee}"));
+
+        tokio::spawn(tokio::time::timeout(cancel_after, async move {
+            match instruction {
+                Instruction::Transfer => operator.transfer("e", nominee).await.map(drop),
+                Instruction::HandOff => operator.hand_off("e").await.map(drop),
+                Instruction::Resign => operator.resign("e").await.map(drop),
+                Instruction::Resume => operator.resume("e").await.map(drop),
+                Instruction::Pause => operator.pause("e").await.map(drop),
+                Instruction::PauseAfterTerm => operator.pause_after_term("e").await.map(drop),
             }
         }));
     }
 
-    /// Somebody has edited the record by hand. Only the presence of an instruction counts.
+    /// Writes an invalid value into an attribute for instructions, as a manual edit of the record might. Candidates act
+    /// on the presence of such an attribute, whatever its value is.
     async fn damage_instruction(&mut self) {
         let attributes = ["stepDownRequest", "nomination", "electionPause", "pauseCount"];
         let attribute = attributes[self.rng.usize(0..attributes.len())];
-        let without_id = AttributeValue::M([("candidate".to_owned(), text("node-1"))].into());
-        let value = [AttributeValue::Bool(false), number(0), text("x"), without_id][self.rng.usize(0..4)].clone();
-        let write = self.world.engine.client().update_item().table_name("locks").key("key", text("e"));
-        let write = write.update_expression(format!("SET {attribute} = :damaged"));
-        let write = write.expression_attribute_values(":damaged", value).condition_expression("attribute_exists(#v)");
-        _ = write.expression_attribute_names("#v", "recordVersionNumber").send().await;
+        let nomination_without_id = AttributeValue::M([("candidate".to_owned(), text("node-1"))].into());
+        let values = [AttributeValue::Bool(false), number(0), text("x"), nomination_without_id];
+        let value = values[self.rng.usize(0..values.len())].clone();
+
+        let update = self.world.engine.client().update_item().table_name("locks").key("key", text("e"));
+        let update = update
+            .update_expression(format!("SET {attribute} = :damaged"))
+            .expression_attribute_values(":damaged", value)
+            .condition_expression("attribute_exists(#v)")
+            .expression_attribute_names("#v", "recordVersionNumber");
+        // The condition fails if no replica has written the record yet.
+        _ = update.send().await;
         self.world.invariants.journal.line("!", &format!("{attribute} is damaged"));
     }
 
-    /// I6: a replica leads within `bound`, and then continues to lead.
-    async fn settle(&mut self, bound: Duration) {
+    /// Ends all faults and any pause. Checks that a replica leads within `bound`, and that a leader then stays (I6).
+    async fn check_liveness(&mut self, bound: Duration) {
+        let invariants = Arc::clone(&self.world.invariants);
         *self.stage.lock().unwrap() = Stage::Calm;
         self.replicas[0].locks.operator("alice").resume("e").await.unwrap();
-        let began = Instant::now();
-        while self.leader().is_none() && began.elapsed() <= bound {
+
+        let start = Instant::now();
+        while self.leader().is_none() && start.elapsed() <= bound {
             sleep(10).await;
         }
-        match self.leader() {
-            None => self
-                .world
-                .invariants
-                .report_violation(format!("there is no leader {bound:?} after the faults have stopped")),
-            Some(leader) => {
-                // A leader that was asked to hand off before may still be stopping.
-                self.run(Stage::Calm, millis(30_000)).await;
-                let terms = self.world.invariants.terms();
-                let settled_leader = self.leader();
-                self.run(Stage::Calm, millis(30_000)).await;
-                if settled_leader.is_none() || self.leader().map(|now| now.name) != settled_leader.map(|then| then.name)
-                {
-                    self.world.invariants.report_violation(format!("after {} no leader stays", leader.name));
-                }
-                if self.world.invariants.terms() != terms {
-                    self.world.invariants.report_violation("a healthy leader was deposed".to_owned());
-                }
-            }
+        if self.leader().is_none() {
+            invariants.report_violation(format!("there is no leader {bound:?} after the faults have stopped"));
+            return;
+        }
+
+        // This first leader may still follow an earlier instruction to hand off.
+        self.run(Stage::Calm, seconds(30)).await;
+        let settled_terms = invariants.terms();
+        let settled_leader = self.leader_name();
+        self.run(Stage::Calm, seconds(30)).await;
+
+        let last_leader = self.leader_name();
+        if settled_leader.is_none() || last_leader != settled_leader {
+            invariants.report_violation(format!("no leader stays: {settled_leader:?}, and then {last_leader:?}"));
+        }
+        if invariants.terms() != settled_terms {
+            invariants.report_violation("a healthy leader was deposed".to_owned());
         }
     }
 }
@@ -185,36 +239,58 @@ impl<'a> Election<'a> {
 async fn workload(world: &mut World) -> Writes {
     let bound = liveness_bound(world.seed);
     let mut election = Election::new(world).await;
-    election.run(Stage::Everything, millis(MINUTES * 60_000)).await;
+
+    election.run(Stage::Everything, seconds(4 * 60)).await;
     // Delayed messages arrive, and denied requests are retried, before the liveness bound starts to count.
-    election.run(Stage::Prompt, millis(60_000)).await;
+    election.run(Stage::Prompt, seconds(60)).await;
     election.run(Stage::Transient, Timing::default().poll() * 10).await;
-    election.settle(bound).await;
+
+    election.check_liveness(bound).await;
     election.resource.writes()
 }
 
 #[test]
 fn random_faults_preserve_invariants() {
-    let outcomes = World::run_seeds("random_faults_preserve_invariants", SEEDS, workload);
-    let (mut seeds, mut all_faults, mut all_terms, mut accepted, mut rejected) = (0, 0, 0, 0, 0);
-    for Outcome { seed, terms, faults, result: writes, .. } in outcomes {
-        // A run without events proves nothing.
-        assert!(terms >= 3 && writes.accepted >= 50 && faults >= 100, "seed {seed} is too quiet");
-        (seeds, all_faults, all_terms) = (seeds + 1, all_faults + faults, all_terms + terms);
-        (accepted, rejected) = (accepted + writes.accepted, rejected + writes.rejected);
+    #[derive(Debug, Default)]
+    struct Totals {
+        seeds: u64,
+        faults: u64,
+        terms: usize,
+        accepted_writes: usize,
+        rejected_writes: u64,
     }
+
+    let mut totals = Totals::default();
+    for outcome in World::run_seeds("random_faults_preserve_invariants", SEEDS, workload) {
+        let Outcome { seed, terms, fault_count, result: writes, .. } = outcome;
+        let _case = case!(seed);
+
+        // A run with few events would prove nothing.
+        assert_in_range("the terms", terms, 3..);
+        assert_in_range("the accepted writes", writes.accepted, 50..);
+        assert_in_range("the faults", fault_count, 100..);
+
+        totals.seeds += 1;
+        totals.faults += fault_count;
+        totals.terms += terms;
+        totals.accepted_writes += writes.accepted;
+        totals.rejected_writes += writes.rejected;
+    }
+
     if replayed_seed().is_none() {
-        println!(
-            "{seeds} seeds: {all_faults} faults, {all_terms} terms, {accepted} fenced writes accepted and {rejected} refused"
-        );
-        assert!(rejected >= seeds, "the fence must have refused some writes: {rejected}");
+        println!("{totals:?}");
+        assert_in_range("the writes that the fence has rejected", totals.rejected_writes, totals.seeds..);
     }
 }
 
 #[test]
 fn random_fault_seed_replays_identically() {
-    let (first, second) = (World::run(3, workload), World::run(3, workload));
+    let first = World::run(3, workload);
+    let second = World::run(3, workload);
+
+    // `assert_eq!` would print both journals, which are too long to read.
     let difference = first.journal.lines().zip(second.journal.lines()).find(|(one, two)| one != two);
     assert!(first.journal == second.journal, "the first difference is {difference:#?}");
-    assert!(first == second && first.journal.len() > 400_000, "{} bytes", first.journal.len());
+    assert!(first == second, "the journals are equal, but the counts differ");
+    assert_in_range("the bytes of the journal", first.journal.len(), 400_001..);
 }

@@ -10,41 +10,44 @@ use fastrand::Rng;
 use futures::FutureExt;
 use tokio::time::Instant;
 
+use crate::checks::assert_in_range;
 use crate::roles::CANDIDATE;
 use crate::support::{drop_after, hand_off, millis, sleep, slow, within};
 use crate::world::{Acts, Invariants, Replica, World};
 
+const REPLICAS: usize = 3;
 const SEEDS: u64 = 4;
-/// How long there are faults and short terms.
-const FAULTS: Duration = Duration::from_secs(120);
+/// For how long there are faults and short terms.
+const FAULTY_TIME: Duration = Duration::from_secs(120);
 /// After this time without faults, there must be a leader.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// Whether it leads by a clock that can be trusted.
-fn leads(replica: &Replica) -> bool {
+fn leads_with_correct_clock(replica: &Replica) -> bool {
     replica.leads() && !replica.has_wrong_clock()
 }
 
-/// Mostly does nothing.
+/// Causes a random event in about one of 50 calls. `set_back_at` is when the replica's clock was last set back.
 fn disturb(replica: &Replica, set_back_at: &mut Instant, mut rng: Rng) {
+    const LONGEST_STEP_BACK: u64 = 20_000;
+
     match rng.u16(..2_000) {
-        0..6 if leads(replica) => replica.suspend(millis(rng.u64(100..15_000))),
-        // The clock has shown the earlier time before.
-        6..9 if set_back_at.elapsed() > millis(20_000) => {
+        0..6 if leads_with_correct_clock(replica) => replica.suspend(millis(rng.u64(100..15_000))),
+        // A clock can only go back to a time that it has shown before, so it must have run for long enough.
+        6..9 if set_back_at.elapsed() > millis(LONGEST_STEP_BACK) => {
             *set_back_at = Instant::now();
-            replica.set_clock_back(millis(rng.u64(1_000..20_000)));
+            replica.set_clock_back(millis(rng.u64(1_000..LONGEST_STEP_BACK)));
         }
         9..20 => {
             let percentage = rng.u8(..100);
-            replica.set_network(move || fault(percentage, &mut rng));
+            replica.set_network(move || random_fault(percentage, &mut rng));
         }
-        20..40 => replica.set_network(|| Fault::Deliver),
+        20..40 => replica.restore_network(),
         _ => {}
     }
 }
 
-/// What happens to a request, if this percentage of all requests fails.
-fn fault(percentage: u8, rng: &mut Rng) -> Fault {
+/// What happens to a request, if this percentage of all requests meets a fault.
+fn random_fault(percentage: u8, rng: &mut Rng) -> Fault {
     if rng.u8(..100) >= percentage {
         return Fault::Deliver;
     }
@@ -58,49 +61,57 @@ fn fault(percentage: u8, rng: &mut Rng) -> Fault {
     }
 }
 
-/// Campaigns, works and ends the term, again and again. When all is calm, a term lasts until it is lost.
-async fn lead(replica: Replica, invariants: Arc<Invariants>, is_calm: Arc<AtomicBool>, mut rng: Rng) {
-    const LONG: u64 = 1_000_000;
+/// Campaigns, works and ends the term, in a loop. Once `is_calm` is set, a new term lasts until it is lost.
+async fn lead_repeatedly(replica: Replica, invariants: Arc<Invariants>, is_calm: Arc<AtomicBool>, mut rng: Rng) {
+    /// A number of milliseconds that exceeds the whole run.
+    const NO_LIMIT: u64 = 1_000_000;
     let elector = replica.elector();
+
     loop {
         let is_calm = is_calm.load(Ordering::Relaxed);
-        let patience = if !is_calm && rng.u8(..4) == 0 { rng.u64(1..15_000) } else { LONG };
-        let Some(Ok(leadership)) = drop_after(patience, elector.campaign()).await else {
-            // The task of the last handoff may not have begun.
+        let gives_up = !is_calm && rng.u8(..4) == 0;
+        let campaign_limit = if gives_up { rng.u64(1..15_000) } else { NO_LIMIT };
+        let Some(Ok(leadership)) = drop_after(campaign_limit, elector.campaign()).await else {
+            // A campaign can fail immediately if the task that ends the last term has not run yet.
             sleep(1).await;
             continue;
         };
-        let working = invariants.work(elector.name(), &replica.name, &leadership, Acts::UntilItEnds);
+
+        let work = invariants.begin_work(elector.name(), &replica.name, &leadership, Acts::UntilItEnds);
         let view = leadership.view();
-        drop_after(if is_calm { LONG } else { rng.u64(..20_000) }, leadership.cancelled()).await;
-        let leadership = end(elector, leadership, &mut rng);
+        let term_limit = if is_calm { NO_LIMIT } else { rng.u64(..20_000) };
+        drop_after(term_limit, leadership.cancelled()).await;
+
+        let leadership = end_term(elector, leadership, &mut rng);
         view.cancelled().await;
-        // Work may go on for a while, but not beyond the lease.
-        let stops = Instant::now() + millis(rng.u64(..4_500));
-        while view.is_valid() && Instant::now() < stops {
+
+        // The work drains for a while, but not beyond the lease.
+        let drained_at = Instant::now() + millis(rng.u64(..4_500));
+        while view.is_valid() && Instant::now() < drained_at {
             sleep(10).await;
         }
-        drop(working);
+        drop(work);
         drop(leadership);
     }
 }
 
-/// Ends the term, in the background. Returns the leadership if its elector ends the term.
-fn end(elector: &Elector, leadership: Leadership, rng: &mut Rng) -> Option<Leadership> {
+/// Ends the term in a random way, in the background. Returns the leadership if that way does not consume it.
+fn end_term(elector: &Elector, leadership: Leadership, rng: &mut Rng) -> Option<Leadership> {
     match rng.u8(..6) {
         0 => drop(leadership),
         1 => drop(tokio::spawn(leadership.resign())),
         2 => drop(tokio::spawn(leadership.hand_off())),
-        // Dropped after its first poll.
+        // The handoff is cancelled after its first poll.
         3 => drop(leadership.hand_off().now_or_never()),
         4 => {
             drop(hand_off(elector));
             return Some(leadership);
         }
         _ => {
-            let (elector, length) = (elector.clone(), rng.u64(..10_000));
+            let elector = elector.clone();
+            let cancel_after = rng.u64(..10_000);
             tokio::spawn(async move {
-                drop_after(length, elector.pause()).await;
+                drop_after(cancel_after, elector.pause()).await;
                 elector.resume();
             });
             return Some(leadership);
@@ -113,26 +124,36 @@ async fn workload(world: &mut World) {
     let mut rng = Rng::with_seed(world.seed);
     let is_calm = Arc::<AtomicBool>::default();
     let mut replicas = Vec::new();
-    for index in 0..3 {
+    for index in 0..REPLICAS {
         let mut replica = world.start(index, |settings| settings).await;
         let elector = Elector::builder(&replica.locks, "e").cancel_on_first_miss(rng.u8(..4) == 0).build().unwrap();
-        replica.join(&elector);
-        tokio::spawn(lead(replica.clone(), Arc::clone(&world.invariants), Arc::clone(&is_calm), rng.fork()));
+        replica.add_elector(&elector);
+        tokio::spawn(lead_repeatedly(replica.clone(), Arc::clone(&world.invariants), Arc::clone(&is_calm), rng.fork()));
         replicas.push(replica);
     }
-    let began = Instant::now();
-    let mut set_back_at = [began; 3];
-    while began.elapsed() < FAULTS + RECOVERY {
+
+    let start = Instant::now();
+    let mut set_back_at = [start; REPLICAS];
+    loop {
         world.step(rng.u64(5..40)).await;
-        if began.elapsed() < FAULTS {
-            let index = rng.usize(..3);
-            disturb(&replicas[index], &mut set_back_at[index], rng.fork());
-        } else if !is_calm.swap(true, Ordering::Relaxed) {
-            replicas.iter().for_each(|replica| replica.set_network(|| Fault::Deliver));
+        if start.elapsed() >= FAULTY_TIME {
+            break;
         }
+        let index = rng.usize(..REPLICAS);
+        disturb(&replicas[index], &mut set_back_at[index], rng.fork());
     }
-    if !replicas.iter().any(leads) {
-        world.invariants.report_violation(format!("I6: there is no leader {RECOVERY:?} after the faults have stopped"));
+
+    is_calm.store(true, Ordering::Relaxed);
+    for replica in &replicas {
+        replica.restore_network();
+    }
+    while start.elapsed() < FAULTY_TIME + RECOVERY_TIME {
+        world.step(rng.u64(5..40)).await;
+    }
+
+    if !replicas.iter().any(leads_with_correct_clock) {
+        let violation = format!("there is no leader {RECOVERY_TIME:?} after the faults have stopped (I6)");
+        world.invariants.report_violation(violation);
     }
     for replica in replicas {
         within(60_000, replica.elector().shutdown()).await;
@@ -143,6 +164,7 @@ async fn workload(world: &mut World) {
 #[test]
 fn random_ends_never_allow_two_leaders() {
     for outcome in World::run_seeds("random_ends_never_allow_two_leaders", SEEDS, workload) {
-        assert!(outcome.terms >= 3, "seed {} is too quiet", outcome.seed);
+        // A run with few terms would prove nothing.
+        assert_in_range(&format!("the terms of seed {}", outcome.seed), outcome.terms, 3..);
     }
 }

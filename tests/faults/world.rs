@@ -3,7 +3,7 @@
 //! The world starts replicas, carries out faults, keeps a journal and checks the [invariants](Invariants). A workload
 //! decides what the leaders do and which faults happen: `random`, `random_ends` and `soak`.
 //!
-//! `FAULT_SEEDS=n` runs this many seeds of a random workload. `FAULT_SEED=n` runs one of them and prints its journal.
+//! `FAULT_SEEDS=n` runs this many seeds of a random workload. `FAULT_SEED=n` runs that seed and prints its journal.
 
 mod invariants;
 mod journal;
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use self::invariants::Excuse;
 pub(crate) use self::invariants::{Acts, Invariants};
 use crate::roles::Role;
-use crate::support::{Idle, key_of, simulated, sleep};
+use crate::support::{Idle, cut, key_of, simulated, sleep};
 
-/// A keeper compares its clocks every 250 ms. Only then does work learn that its term is over.
+/// The time until work learns that a jump of the clock has ended its term. A keeper compares its clocks every 250 ms.
 const CLOCK_CHECK: Duration = Duration::from_millis(300);
 
 pub(crate) struct World {
@@ -32,17 +32,17 @@ pub(crate) struct World {
     /// The network of each process that was started.
     networks: Vec<Faults>,
     /// How many requests have met a fault.
-    faults: Arc<AtomicU64>,
+    fault_count: Arc<AtomicU64>,
 }
 
-/// What has happened in a run. It must be the same when a seed runs again.
+/// What has happened in a run. A seed must give the same outcome each time that it runs.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Outcome<T> {
     pub(crate) seed: u64,
     pub(crate) journal: String,
     violations: Vec<String>,
     pub(crate) terms: usize,
-    pub(crate) faults: u64,
+    pub(crate) fault_count: u64,
     /// What the workload has returned.
     pub(crate) result: T,
 }
@@ -53,10 +53,16 @@ impl World {
         let outcome = simulated(seed, async |seed| {
             let mut world = Self::new(seed).await;
             let result = workload(&mut world).await;
-            let Self { invariants, faults, .. } = &world;
-            let (journal, violations, terms) = (invariants.journal.text(), invariants.violations(), invariants.terms());
-            Outcome { seed, journal, violations, terms, faults: faults.load(Ordering::Relaxed), result }
+            Outcome {
+                seed,
+                journal: world.invariants.journal.text(),
+                violations: world.invariants.violations(),
+                terms: world.invariants.terms(),
+                fault_count: world.fault_count.load(Ordering::Relaxed),
+                result,
+            }
         });
+
         if replayed_seed() == Some(seed) {
             println!("{}", outcome.journal);
         }
@@ -64,86 +70,105 @@ impl World {
         outcome
     }
 
-    /// Runs the seeds that the environment asks for, or else this many. A failure says how to repeat it.
+    /// Runs the seeds that the environment asks for, or else `default_count` seeds. A failure prints the command that
+    /// repeats `test` with the failed seed.
     pub(crate) fn run_seeds<T>(
         test: &str,
-        seeds: u64,
+        default_count: u64,
         workload: impl AsyncFn(&mut Self) -> T,
     ) -> impl Iterator<Item = Outcome<T>> {
-        let seeds = replayed_seed().map_or(1..=number("FAULT_SEEDS").unwrap_or(seeds), |seed| seed..=seed);
+        let seeds = match replayed_seed() {
+            Some(seed) => seed..=seed,
+            None => 1..=number_from_environment("FAULT_SEEDS").unwrap_or(default_count),
+        };
+
         seeds.map(move |seed| {
-            std::panic::catch_unwind(AssertUnwindSafe(|| Self::run(seed, &workload))).unwrap_or_else(|_| {
-                panic!("see above, and repeat it: FAULT_SEED={seed} cargo test --profile sweeps --test faults {test} -- --nocapture")
-            })
+            let Ok(outcome) = std::panic::catch_unwind(AssertUnwindSafe(|| Self::run(seed, &workload))) else {
+                let command = format!("cargo test --profile sweeps --test faults {test} -- --nocapture");
+                panic!("seed {seed} has failed, as shown above. To repeat it: FAULT_SEED={seed} {command}");
+            };
+            outcome
         })
     }
 
     async fn new(seed: u64) -> Self {
         let engine = Embedded::in_memory().unwrap();
-        let admin =
-            LockClient::builder(&engine.client(), "locks").share_http_client(true).create_table().simulated(seed);
-        admin.build().await.unwrap();
-        Self { seed, engine, invariants: Arc::new(Invariants::new()), networks: Vec::new(), faults: Arc::default() }
+        let settings = LockClient::builder(&engine.client(), "locks").share_http_client(true);
+        settings.create_table().simulated(seed).build().await.unwrap();
+
+        let invariants = Arc::new(Invariants::new());
+        Self { seed, engine, invariants, networks: Vec::new(), fault_count: Arc::default() }
     }
 
-    /// Starts a new process with the owner name of this index. Its network has no faults yet.
+    /// Starts a new process with the owner name `node-INDEX`. The process's network has no faults yet.
     pub(crate) async fn start(
         &mut self,
         index: usize,
-        settings: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
+        configure: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
     ) -> Replica {
         let network = Faults::none();
         self.networks.push(network.clone());
-        let process = self.networks.len() as u64;
-        let name = format!("node-{index}/{process}");
+        let process_number = self.networks.len() as u64;
+        let name = format!("node-{index}/{process_number}");
+
         let client = self.invariants.journal.record_responses(&name, &self.engine.client_with_faults(&network));
-        let builder = LockClient::builder(&client, "locks").share_http_client(true).owner(format!("node-{index}"));
-        // Versions are generated from this seed, so all processes of a run have different ones.
-        let locks = settings(builder).simulated(self.seed * 1_000 + process).build().await.unwrap();
-        let (invariants, faults) = (Arc::clone(&self.invariants), Arc::clone(&self.faults));
-        let replica =
-            Replica { name, locks, electors: Vec::new(), network, stopped_until: Arc::default(), invariants, faults };
-        replica.set_network(|| Fault::Deliver);
+        let settings = LockClient::builder(&client, "locks").share_http_client(true).owner(format!("node-{index}"));
+        // A client generates the versions of records from its seed, so each process needs its own seed.
+        let locks = configure(settings).simulated(self.seed * 1_000 + process_number).build().await.unwrap();
+
+        let replica = Replica {
+            name,
+            locks,
+            electors: Vec::new(),
+            network,
+            stopped_until: Arc::default(),
+            invariants: Arc::clone(&self.invariants),
+            fault_count: Arc::clone(&self.fault_count),
+        };
+        replica.restore_network();
         replica
     }
 
-    /// Lets this many milliseconds pass, and checks exclusion.
+    /// Lets `length` milliseconds pass, and checks mutual exclusion.
     pub(crate) async fn step(&self, length: u64) {
         sleep(length).await;
         self.invariants.check_exclusion();
     }
 
-    /// The policy of this role grants all that the processes have sent.
+    /// Checks that the IAM policy of `role` allows all requests that the processes have sent.
     pub(crate) fn check_role(&self, role: &Role) {
-        self.networks.iter().for_each(|network| role.check(network));
+        for network in &self.networks {
+            role.check(network);
+        }
     }
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
+fn number_from_environment(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, but is {text:?}")))
 }
 
-/// The one seed that the environment asks for.
+/// The single seed that the environment asks for.
 pub(crate) fn replayed_seed() -> Option<u64> {
-    number("FAULT_SEED")
+    number_from_environment("FAULT_SEED")
 }
 
-/// One process.
+/// One process, with its own lock client and network.
 #[derive(Clone)]
 pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) locks: LockClient,
     electors: Vec<Elector>,
     network: Faults,
-    /// Until when its machine stands still.
+    /// Until when the replica's machine stands still.
     stopped_until: Arc<Mutex<Option<Instant>>>,
     invariants: Arc<Invariants>,
-    faults: Arc<AtomicU64>,
+    fault_count: Arc<AtomicU64>,
 }
 
 impl Replica {
-    /// The world watches this elector of the replica.
-    pub(crate) fn join(&mut self, elector: &Elector) {
+    /// Adds an elector to the replica, and checks the invariants for that elector from now on.
+    pub(crate) fn add_elector(&mut self, elector: &Elector) {
         self.invariants.watch(&self.name, elector);
         self.electors.push(elector.clone());
     }
@@ -154,13 +179,13 @@ impl Replica {
         elector
     }
 
-    /// The elections that it leads, by their status.
-    pub(crate) fn led(&self) -> impl Iterator<Item = &str> {
+    /// The names of the elections that the replica leads, according to their status.
+    pub(crate) fn elections_led(&self) -> impl Iterator<Item = &str> {
         self.electors.iter().filter(|elector| elector.status().latest().is_leader()).map(Elector::name)
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.led().next().is_some()
+        self.elections_led().next().is_some()
     }
 
     pub(crate) fn has_wrong_clock(&self) -> bool {
@@ -172,25 +197,38 @@ impl Replica {
         self.invariants.journal.line(&self.name, what);
     }
 
-    /// `next` decides what happens to each further request.
-    pub(crate) fn set_network(&self, mut next: impl FnMut() -> Fault + Send + 'static) {
-        let Self { name, stopped_until, invariants, faults, .. } = self.clone();
+    /// Lets `next_fault` decide what happens to each further request. Each request also triggers a check of mutual
+    /// exclusion.
+    pub(crate) fn set_network(&self, mut next_fault: impl FnMut() -> Fault + Send + 'static) {
+        let Self { name, stopped_until, invariants, fault_count, .. } = self.clone();
         self.network.set(move |call: &Call| {
             // A machine that stands still sends nothing.
-            let is_running = !stopped_until.lock().unwrap().is_some_and(|until| Instant::now() < until);
-            let fault = if is_running { next() } else { Fault::LoseRequest };
-            faults.fetch_add(u64::from(fault != Fault::Deliver), Ordering::Relaxed);
+            let stands_still = stopped_until.lock().unwrap().is_some_and(|until| Instant::now() < until);
+            let fault = if stands_still { Fault::LoseRequest } else { next_fault() };
+            if fault != Fault::Deliver {
+                fault_count.fetch_add(1, Ordering::Relaxed);
+            }
             invariants.journal.call(&name, call, &fault);
-            invariants.check_exclusion_in(key_of(call).split('#').next().unwrap_or_default());
+
+            // The key of a side record is the election's name with a suffix, such as `#terms`.
+            let key = key_of(call);
+            let election = key.split('#').next().unwrap_or_default();
+            invariants.check_exclusion_in(election);
             fault
         });
     }
 
-    /// The process disappears for the store. It stops at its own deadline, and is checked until then. `shutdown` ends it
-    /// after `linger` milliseconds.
+    pub(crate) fn restore_network(&self) {
+        self.set_network(|| Fault::Deliver);
+    }
+
+    /// Cuts the process off from the store for good.
+    ///
+    /// Its terms end at their deadlines, and the invariants cover them until then.
+    /// `shutdown` frees the process's tasks after `linger` milliseconds.
     pub(crate) fn crash(&self, linger: u64, shutdown: impl Future<Output = ()> + Send + 'static) {
         self.note("crashes");
-        self.network.set(|_| Fault::LoseRequest);
+        cut(&self.network);
         tokio::spawn(async move {
             sleep(linger).await;
             shutdown.await;
@@ -205,18 +243,21 @@ impl Replica {
         self.locks.suspend(time);
     }
 
-    /// A hypervisor stops the machine with its clock. No software on it can notice that.
+    /// Stops the machine together with its clock, as a hypervisor can. No software on the machine can notice that.
     pub(crate) fn stand_still(&self, time: Duration) {
         self.note(&format!("stands still for {time:?}"));
-        // A machine that already stands still does so for longer.
-        let mut stopped = self.stopped_until.lock().unwrap();
-        let until = stopped.map_or(Instant::now(), |until| until.max(Instant::now())) + time;
-        *stopped = Some(until);
+
+        // If the machine already stands still, `time` extends the stop.
+        let mut stopped_until = self.stopped_until.lock().unwrap();
+        let now = Instant::now();
+        let until = stopped_until.unwrap_or(now).max(now) + time;
+        *stopped_until = Some(until);
+
         self.invariants.excuse(&self.name, Excuse::WrongClock, until + Timing::default().validity());
         self.locks.stand_still(time);
     }
 
-    /// Only the next clock check can notice that the clock went back.
+    /// Sets the machine's clock back, which the keeper notices at its next comparison of the clocks.
     pub(crate) fn set_clock_back(&self, time: Duration) {
         self.note(&format!("has its clock set back by {time:?}"));
         self.invariants.excuse(&self.name, Excuse::WrongClock, Instant::now() + CLOCK_CHECK);
@@ -224,7 +265,8 @@ impl Replica {
     }
 }
 
-/// The leader's clock stops, and the world is not told. So the leader goes on beside its successor.
+/// Tests the check of mutual exclusion. The leader's clock stops without an excuse in the invariants, so the leader
+/// continues beside its successor.
 #[test]
 #[should_panic(expected = "act in e at the same time")]
 fn two_leaders_are_found() {
@@ -232,11 +274,12 @@ fn two_leaders_are_found() {
         let mut replicas = Vec::new();
         for index in 0..2 {
             let mut replica = world.start(index, |settings| settings).await;
-            replica.join(&Elector::builder(&replica.locks, "e").build().unwrap());
+            replica.add_elector(&Elector::builder(&replica.locks, "e").build().unwrap());
             drop(replica.elector().start(Idle).unwrap());
             replicas.push(replica);
             world.step(1_000).await;
         }
+
         replicas[0].set_network(|| Fault::LoseRequest);
         replicas[0].locks.stand_still(Duration::from_secs(60));
         world.step(20_000).await;

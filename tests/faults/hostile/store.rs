@@ -1,8 +1,8 @@
-//! Responses of any kind instead of the store's.
+//! A proxy that can replace the store's responses, and invalid responses for it to send.
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -16,21 +16,25 @@ use hyper::body::Bytes;
 
 use crate::support::{between, sleep};
 
+/// Creates the response to one request.
 pub(super) type Response = Arc<dyn Fn() -> HttpResponse + Send + Sync>;
 
 #[derive(Default)]
 struct State {
+    /// The replacement for every response. The store gets no requests while this is set.
     response: Option<Response>,
+    /// The replacement for the content type of the store's responses.
     content_type: Option<&'static str>,
 }
 
-/// Stands between the client and its store. It forwards everything until it gets a response of its own.
+/// Stands between clients and their store. At first the proxy forwards all requests and responses unchanged.
 #[derive(Clone, Default)]
-pub(super) struct Hostile {
+pub(super) struct Proxy {
     state: Arc<Mutex<State>>,
 }
 
-impl Hostile {
+impl Proxy {
+    /// Returns a copy of `client` whose requests pass through this proxy.
     pub(super) fn in_front_of(&self, client: &Client) -> Client {
         let state = Arc::clone(&self.state);
         between(client, move |request, store| {
@@ -38,7 +42,9 @@ impl Hostile {
             if let Some(response) = &state.response {
                 return HttpConnectorFuture::ready(Ok(response()));
             }
-            let (content_type, response) = (state.content_type, store.call(request));
+
+            let content_type = state.content_type;
+            let response = store.call(request);
             HttpConnectorFuture::new(async move {
                 let mut response = response.await?;
                 if let Some(content_type) = content_type {
@@ -49,17 +55,23 @@ impl Hostile {
         })
     }
 
-    /// Replaces every response from now on, or stops doing so.
-    pub(super) fn response(&self, response: Option<Response>) {
-        self.state.lock().unwrap().response = response;
+    /// Responds to every further request in place of the store.
+    pub(super) fn respond_with(&self, response: Response) {
+        self.state.lock().unwrap().response = Some(response);
     }
 
-    /// Changes the content type of the store's responses from now on.
-    pub(super) fn label(&self, content_type: &'static str) {
+    /// Forwards every further request to the store.
+    pub(super) fn forward(&self) {
+        self.state.lock().unwrap().response = None;
+    }
+
+    /// Changes the content type of the store's further responses.
+    pub(super) fn set_content_type(&self, content_type: &'static str) {
         self.state.lock().unwrap().content_type = Some(content_type);
     }
 }
 
+/// A response whose headers invite the client to follow a redirect and to decompress the body.
 fn response(status: u16, body: SdkBody) -> HttpResponse {
     let mut response = HttpResponse::new(StatusCode::try_from(status).unwrap(), body);
     response.headers_mut().insert("location", "http://elsewhere.invalid/");
@@ -67,55 +79,63 @@ fn response(status: u16, body: SdkBody) -> HttpResponse {
     response
 }
 
-pub(super) fn fixed(status: u16, body: Vec<u8>) -> Response {
-    let body = Bytes::from(body);
+pub(super) fn fixed(status: u16, body: impl Into<Vec<u8>>) -> Response {
+    let body = Bytes::from(body.into());
     Arc::new(move || response(status, SdkBody::from(body.clone())))
 }
 
 /// The size of one chunk of an endless body.
-pub(super) const CHUNK: u64 = 1024 * 1024;
-/// A reader without a limit gets this much, so that the test fails before memory runs out.
-const MAX_ENDLESS: u64 = 64 * CHUNK;
+pub(super) const CHUNK_BYTES: usize = 1024 * 1024;
+/// An endless body does end at this size, so that a client without a limit fails the test before memory runs out.
+const MAX_ENDLESS_BYTES: usize = 64 * CHUNK_BYTES;
 
-struct Endless {
-    chunk: Bytes,
-    read: u64,
-    longest: Arc<AtomicU64>,
-    total: Arc<AtomicU64>,
+/// How much the clients have read of endless bodies.
+#[derive(Default)]
+pub(super) struct BytesRead {
+    pub(super) of_longest_body: AtomicUsize,
+    pub(super) in_total: AtomicUsize,
 }
 
-impl Body for Endless {
+struct EndlessBody {
+    chunk: Bytes,
+    sent_bytes: usize,
+    read: Arc<BytesRead>,
+}
+
+impl Body for EndlessBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.read >= MAX_ENDLESS {
+        if self.sent_bytes >= MAX_ENDLESS_BYTES {
             return Poll::Ready(None);
         }
-        self.read += CHUNK;
-        self.total.fetch_add(CHUNK, Ordering::Relaxed);
-        self.longest.fetch_max(self.read, Ordering::Relaxed);
+
+        self.sent_bytes += CHUNK_BYTES;
+        self.read.in_total.fetch_add(CHUNK_BYTES, Ordering::Relaxed);
+        self.read.of_longest_body.fetch_max(self.sent_bytes, Ordering::Relaxed);
         Poll::Ready(Some(Ok(Frame::data(self.chunk.clone()))))
     }
 }
 
-/// A body without an end. Counts the bytes that were read of the longest body, and of all.
-pub(super) fn endless(longest: &Arc<AtomicU64>, total: &Arc<AtomicU64>) -> Response {
-    let (longest, total) = (Arc::clone(longest), Arc::clone(total));
-    let chunk = Bytes::from(vec![b' '; usize::try_from(CHUNK).unwrap()]);
+/// A response whose body has no end and no declared length. `read` counts the bytes that clients take.
+pub(super) fn endless(read: &Arc<BytesRead>) -> Response {
+    let read = Arc::clone(read);
+    let chunk = Bytes::from(vec![b' '; CHUNK_BYTES]);
     Arc::new(move || {
-        let (longest, total) = (Arc::clone(&longest), Arc::clone(&total));
-        response(200, SdkBody::from_body_1_x(Endless { chunk: chunk.clone(), read: 0, longest, total }))
+        let body = EndlessBody { chunk: chunk.clone(), sent_bytes: 0, read: Arc::clone(&read) };
+        response(200, SdkBody::from_body_1_x(body))
     })
 }
 
-/// A body that sends one byte every tenth of a second, without an end.
+/// A response whose body sends one byte every tenth of a second, without an end.
 pub(super) fn trickle() -> Response {
     Arc::new(|| {
-        let bytes = futures::stream::unfold((), |()| async {
+        let frames = futures::stream::unfold((), |()| async {
             sleep(100).await;
-            Some((Ok::<_, Infallible>(Frame::data(Bytes::from_static(b" "))), ()))
+            let frame = Frame::data(Bytes::from_static(b" "));
+            Some((Ok::<_, Infallible>(frame), ()))
         });
-        response(200, SdkBody::from_body_1_x(http_body_util::StreamBody::new(bytes)))
+        response(200, SdkBody::from_body_1_x(http_body_util::StreamBody::new(frames)))
     })
 }

@@ -1,4 +1,5 @@
-//! One client with an election and many locks, on a store that stays slow, loses messages, or throttles.
+//! One client with an election and many locks, on a store that stays slow, loses messages, or throttles. Times that are
+//! plain numbers are in milliseconds.
 
 use std::future::IntoFuture;
 
@@ -9,29 +10,36 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::network::{Client, Network, Partition};
+use crate::checks::{assert_in_range, assert_invalid, assert_valid, case};
 use crate::fixture::table;
-use crate::support::{cut, millis, simulated, sleep, within};
+use crate::pair::{HEARTBEAT, LEASE, VALIDITY};
+use crate::support::{cut, key_of, millis, simulated, sleep, within};
 
-/// The limits in `docs/guarantees.md`: for the first attempts at the heartbeats of locks, and for all attempts at
-/// heartbeats.
+// The next three limits are those of `docs/guarantees.md`.
+/// The sockets for the first attempts at the heartbeats of locks.
 const LOCK_SOCKETS: u64 = 512;
+/// The sockets for all attempts at heartbeats.
 const LEASE_SOCKETS: usize = 800;
-/// So many leases can have two writes in flight.
-const PAIRS: u64 = 384;
+/// Up to this number of leases, each lease can have two writes in flight.
+const MAX_LEASES_WITH_TWO_WRITES: u64 = 384;
 
-const VALIDITY: u64 = 8_000;
-const HEARTBEAT: u64 = 2_500;
+/// The round trip before and after the fault of a test.
+const HEALTHY_ROUND_TRIP: u64 = 10;
 
-/// The delay that so many leases survive at default timing, as `docs/guarantees.md` states it.
+/// A tenth of a real partition's capacity, so that the tests need a tenth of the requests.
+const WRITES_PER_SECOND: u64 = 100;
+
+/// The longest round trip that this many leases survive with the default timing, according to `docs/guarantees.md`.
 fn stated_bound(leases: u64) -> u64 {
-    let rounds = leases.div_ceil(LOCK_SOCKETS);
-    if leases <= PAIRS {
-        (VALIDITY - HEARTBEAT).min((VALIDITY + HEARTBEAT) / 2)
-    } else {
-        ((VALIDITY - HEARTBEAT) / rounds).min(VALIDITY / (rounds + 1))
+    if leases <= MAX_LEASES_WITH_TWO_WRITES {
+        return (VALIDITY - HEARTBEAT).min((VALIDITY + HEARTBEAT) / 2);
     }
+
+    let rounds = leases.div_ceil(LOCK_SOCKETS);
+    ((VALIDITY - HEARTBEAT) / rounds).min(VALIDITY / (rounds + 1))
 }
 
+/// A client that leads the election `leader` and holds locks.
 struct Holder {
     client: Client,
     leadership: Leadership,
@@ -40,129 +48,176 @@ struct Holder {
 }
 
 impl Holder {
-    async fn of(locks: u64, seed: u64) -> Self {
+    async fn with_locks(count: u64, seed: u64) -> Self {
         let client = Client::new(&table().await, seed, |settings| settings).await;
-        client.connect(&Network::distant(10));
-        let keys = (0..locks).map(|number| client.locks.acquire(format!("job-{number}")).into_future());
-        let locks = futures::stream::iter(keys).buffer_unordered(64).map(Result::unwrap).collect().await;
+        client.connect(&Network::with_round_trip(HEALTHY_ROUND_TRIP));
+
+        let acquisitions = (0..count).map(|number| client.locks.acquire(format!("job-{number}")).into_future());
+        let locks = futures::stream::iter(acquisitions).buffer_unordered(64).map(Result::unwrap).collect().await;
         let elector = Elector::builder(&client.locks, "leader").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
+
+        // The seed decides at which phase of the heartbeats the test's fault begins.
         sleep(HEARTBEAT + seed * 131 % HEARTBEAT).await;
         Self { client, leadership, locks, _elector: elector }
     }
 
-    fn kept(&self) -> u64 {
+    fn set_round_trip(&self, round_trip: u64) {
+        self.client.connect(&Network::with_round_trip(round_trip));
+    }
+
+    fn limit_writes(&self) {
+        let partition = Some(Partition::new(WRITES_PER_SECOND as f64));
+        self.client.connect(&Network { round_trip: HEALTHY_ROUND_TRIP, loss: 0.0, partition });
+    }
+
+    fn valid_locks(&self) -> u64 {
         self.locks.iter().filter(|lock| lock.is_valid()).count() as u64
     }
 
-    fn is_unharmed(&self) -> bool {
-        self.leadership.is_valid() && self.kept() == self.locks.len() as u64
+    #[track_caller]
+    fn assert_keeps_all_leases(&self) {
+        assert_valid(&self.leadership);
+        assert_eq!(self.valid_locks(), self.locks.len() as u64, "all locks must still be valid");
     }
 
-    /// How many requests each lease that is kept sends for each heartbeat, during so many of them.
+    /// Checks that the election is kept, and at least 80 % of the locks for which there is capacity.
+    #[track_caller]
+    fn assert_keeps_election_and_most_of(&self, locks_that_fit: u64) {
+        println!("{} of {} locks kept, where {locks_that_fit} fit", self.valid_locks(), self.locks.len());
+        assert_valid(&self.leadership);
+        assert_in_range("the valid locks", self.valid_locks(), (locks_that_fit * 8).div_ceil(10)..);
+    }
+
+    /// Waits for this many heartbeats. Returns the mean number of requests per heartbeat of a valid lease.
     async fn requests_per_heartbeat(&self, heartbeats: u64) -> f64 {
-        let before = self.client.requests();
+        let requests_before = self.client.requests();
         sleep(heartbeats * HEARTBEAT).await;
-        (self.client.requests() - before) as f64 / (heartbeats * (self.kept() + 1)) as f64
+
+        let requests = self.client.requests() - requests_before;
+        let locks_and_election = self.valid_locks() + 1;
+        requests as f64 / (heartbeats * locks_and_election) as f64
     }
 
-    /// A lease after the end of the trouble, each heartbeat is one request again, and no lock is at risk.
+    /// Ends the fault. Checks that a lease later each heartbeat is one request again, and that no valid lock is at
+    /// risk. Also checks that the sockets have stayed within their limit throughout the test.
     async fn assert_recovers(&self) {
-        self.client.connect(&Network::distant(10));
-        let kept = self.kept();
-        sleep(10_000).await;
-        let requests = self.requests_per_heartbeat(1).await;
-        assert!((0.99..=1.01).contains(&requests), "{requests} requests for each heartbeat");
-        assert_eq!(self.kept(), kept);
+        self.set_round_trip(HEALTHY_ROUND_TRIP);
+        let valid_locks = self.valid_locks();
+        sleep(LEASE).await;
+
+        assert_in_range("the requests per heartbeat", self.requests_per_heartbeat(1).await, 0.99..=1.01);
+        assert_eq!(self.valid_locks(), valid_locks);
         for lock in self.locks.iter().filter(|lock| lock.is_valid()) {
             assert!(!lock.is_at_risk(), "{lock:?}");
         }
-        assert!(self.client.most_sockets() <= LEASE_SOCKETS, "{} sockets", self.client.most_sockets());
+        assert_in_range("the peak of open sockets", self.client.peak_sockets(), ..=LEASE_SOCKETS);
     }
 }
 
-fn assert_survives(locks: u64, delay: u64) {
+fn assert_locks_survive_round_trip(locks: u64, round_trip: u64) {
+    let _case = case!(locks, round_trip);
     simulated(locks, async |seed| {
-        let holder = Holder::of(locks, seed).await;
-        holder.client.connect(&Network::distant(delay));
+        let holder = Holder::with_locks(locks, seed).await;
+
+        holder.set_round_trip(round_trip);
         sleep(12_500).await;
         let requests = holder.requests_per_heartbeat(5).await;
-        let (kept, sockets) = (holder.kept(), holder.client.most_sockets());
-        println!("{kept} of {locks} locks kept at {delay} ms: {requests:.2} requests a heartbeat, {sockets} sockets");
-        assert!(
-            holder.is_unharmed(),
-            "{kept} of {locks} locks kept, end of the leadership: {:?}",
-            holder.leadership.end_reason()
-        );
-        assert!(requests <= 3.0, "{requests} requests for each heartbeat");
+
+        let sockets = holder.client.peak_sockets();
+        println!("{locks} locks at {round_trip} ms: {requests:.2} requests a heartbeat, {sockets} sockets");
+        holder.assert_keeps_all_leases();
+        assert_in_range("the requests per heartbeat", requests, ..=3.0);
         holder.assert_recovers().await;
     });
+}
+
+/// A round trip just below the stated bound for these locks and the election. Timers and the engine take the rest.
+fn nearly_stated_bound(locks: u64) -> u64 {
+    stated_bound(locks + 1) - 30
 }
 
 #[test]
 fn no_lease_is_lost_within_the_stated_bound() {
     assert_eq!(millis(stated_bound(1)), Timing::default().max_latency());
-    // Timers and the engine take some milliseconds.
-    for locks in [1, 50, PAIRS - 1, LOCK_SOCKETS - 1] {
-        assert_survives(locks, stated_bound(locks + 1) - 30);
+
+    for locks in [1, 50, MAX_LEASES_WITH_TWO_WRITES - 1, LOCK_SOCKETS - 1] {
+        assert_locks_survive_round_trip(locks, nearly_stated_bound(locks));
     }
 }
 
 #[test]
 fn thousand_locks_survive_a_slow_store() {
-    for delay in [1_500, stated_bound(1_001) - 30] {
-        assert_survives(1_000, delay);
+    for round_trip in [1_500, nearly_stated_bound(1_000)] {
+        assert_locks_survive_round_trip(1_000, round_trip);
     }
 }
 
-/// A lease needs a socket for `delay`, once in `VALIDITY - delay`. That says how many can be kept.
 #[test]
 fn beyond_the_bound_the_election_is_kept_and_as_many_locks_as_fit() {
-    for delay in [3_500, 5_000] {
+    for round_trip in [3_500, 5_000] {
+        let _case = case!(round_trip);
         simulated(1, async |seed| {
-            let holder = Holder::of(1_000, seed).await;
-            holder.client.connect(&Network::distant(delay));
+            let holder = Holder::with_locks(1_000, seed).await;
+
+            holder.set_round_trip(round_trip);
             sleep(30_000).await;
-            let fit = LOCK_SOCKETS / delay.div_ceil(VALIDITY - delay);
-            println!("{} of 1,000 locks kept at {delay} ms, where {fit} fit", holder.kept());
-            assert!(holder.leadership.is_valid(), "the lease has ended: {:?}", holder.leadership.end_reason());
-            assert!(holder.kept() * 10 >= fit * 8, "{} locks kept, where {fit} fit", holder.kept());
+
+            // A lease must send a heartbeat once in `VALIDITY - round_trip`, which occupies a socket for `round_trip`.
+            let sockets_per_lock = round_trip.div_ceil(VALIDITY - round_trip);
+            holder.assert_keeps_election_and_most_of(LOCK_SOCKETS / sockets_per_lock);
             holder.assert_recovers().await;
         });
     }
 }
 
-/// The silence begins at each phase of a heartbeat.
+/// The seeds let the outage begin at 20 phases of the heartbeats.
 #[test]
 fn slow_store_that_falls_silent_costs_no_lease() {
-    for (delay, silence, delay_after) in [(3_000, 2_000, 3_000), (1_500, 3_500, 1_500), (4_500, 2_000, 10)] {
-        let lost = (0..20).filter(|seed| {
-            simulated(*seed, async |seed| {
-                let holder = Holder::of(0, seed).await;
-                holder.client.connect(&Network::distant(delay));
+    #[derive(Debug)]
+    struct Outage {
+        round_trip_before: u64,
+        length: u64,
+        round_trip_after: u64,
+    }
+
+    for outage in [
+        Outage { round_trip_before: 3_000, length: 2_000, round_trip_after: 3_000 },
+        Outage { round_trip_before: 1_500, length: 3_500, round_trip_after: 1_500 },
+        Outage { round_trip_before: 4_500, length: 2_000, round_trip_after: HEALTHY_ROUND_TRIP },
+    ] {
+        let _case = case!(outage);
+        for seed in 0..20 {
+            simulated(seed, async |seed| {
+                let holder = Holder::with_locks(0, seed).await;
+                holder.set_round_trip(outage.round_trip_before);
                 sleep(20_000).await;
+
                 cut(&holder.client.faults);
-                sleep(silence).await;
-                holder.client.connect(&Network::distant(delay_after));
-                sleep(10_000).await;
-                !holder.is_unharmed()
-            })
-        });
-        assert_eq!(lost.count(), 0, "of 20, with responses after {delay} ms and {silence} ms of silence");
+                sleep(outage.length).await;
+                holder.set_round_trip(outage.round_trip_after);
+                sleep(LEASE).await;
+
+                assert_valid(&holder.leadership);
+            });
+        }
     }
 }
 
-/// Requests that were lost keep their sockets, which must not keep the heartbeats after the outage from leaving.
+/// Lost requests still occupy their sockets after the outage. The next heartbeats must get sockets nevertheless.
 #[test]
 fn many_leases_survive_an_outage() {
-    for (locks, silence) in [(50, 5_200), (1_000, 5_000)] {
+    for (locks, outage_ms) in [(50, 5_200), (1_000, 5_000)] {
+        let _case = case!(locks, outage_ms);
         simulated(1, async |seed| {
-            let holder = Holder::of(locks, seed).await;
+            let holder = Holder::with_locks(locks, seed).await;
+
             cut(&holder.client.faults);
-            sleep(silence).await;
-            holder.client.connect(&Network::distant(10));
+            sleep(outage_ms).await;
+            holder.set_round_trip(HEALTHY_ROUND_TRIP);
             sleep(VALIDITY).await;
-            assert!(holder.is_unharmed(), "{} of {locks} locks kept", holder.kept());
+
+            holder.assert_keeps_all_leases();
             holder.assert_recovers().await;
         });
     }
@@ -170,85 +225,92 @@ fn many_leases_survive_an_outage() {
 
 #[test]
 fn steady_loss_costs_no_lease() {
-    for (locks, round_trip, loss) in [(1_000, 10, 0.2), (100, 1_200, 0.05)] {
+    for (locks, network) in [
+        (1_000, Network { round_trip: 10, loss: 0.2, partition: None }),
+        (100, Network { round_trip: 1_200, loss: 0.05, partition: None }),
+    ] {
+        let _case = case!(locks);
         simulated(1, async |seed| {
-            let holder = Holder::of(locks, seed).await;
-            holder.client.connect(&Network { round_trip, loss, partition: None });
+            let holder = Holder::with_locks(locks, seed).await;
+
+            holder.client.connect(&network);
             let requests = holder.requests_per_heartbeat(8).await;
+
+            let Network { round_trip, loss, .. } = network;
             println!("{locks} locks, {round_trip} ms, loss of {loss}: {requests:.2} requests a heartbeat");
-            assert!(holder.is_unharmed() && requests <= 3.0, "{} of {locks} locks kept", holder.kept());
+            holder.assert_keeps_all_leases();
+            assert_in_range("the requests per heartbeat", requests, ..=3.0);
             holder.assert_recovers().await;
         });
     }
 }
 
-/// The heartbeats of a thousand locks fill all sockets, and the release of another lock must still get one.
+/// The heartbeats of a thousand locks fill all sockets. The claim and the release of another lock must still be sent.
 #[tokio::test(start_paused = true)]
 async fn locks_change_hands_beside_many_slow_heartbeats() {
-    let holder = Holder::of(1_000, 1).await;
-    holder.client.connect(&Network::distant(2_000));
+    const ROUND_TRIP: u64 = 2_000;
+    let holder = Holder::with_locks(1_000, 1).await;
+    holder.set_round_trip(ROUND_TRIP);
     sleep(5_000).await;
+
     for _ in 0..2 {
-        let lock = within(4_100, holder.client.locks.acquire("other")).await.unwrap();
-        within(6_100, lock.release()).await.unwrap();
+        let lock = within(2 * ROUND_TRIP + 100, holder.client.locks.acquire("other")).await.unwrap();
+        within(3 * ROUND_TRIP + 100, lock.release()).await.unwrap();
     }
-    assert!(holder.is_unharmed());
+
+    holder.assert_keeps_all_leases();
 }
 
-/// The table takes a tenth of what a partition does, so that the test needs a tenth of the requests.
-const WRITES_A_SECOND: u64 = 100;
-
-fn throttling() -> Network {
-    Network { round_trip: 10, loss: 0.0, partition: Some(Partition::new(WRITES_A_SECOND as f64)) }
-}
-
-/// Heartbeats need 40 writes a second, which leaves 30 turns a second for 300 callers.
+/// The heartbeats of 100 leases need 40 writes per second. The other 60 writes are enough for 30 turns per second, but
+/// 300 callers per second arrive, for 20 seconds.
 #[test]
 fn claims_leave_the_capacity_of_a_partition_to_heartbeats() {
+    const POSSIBLE_TURNS: usize = 30 * 20;
+
     simulated(1, async |seed| {
-        let (holder, mut callers) = (Holder::of(99, seed).await, JoinSet::new());
-        holder.client.connect(&throttling());
+        let holder = Holder::with_locks(99, seed).await;
+        holder.limit_writes();
+
+        let mut callers = JoinSet::new();
         let start = Instant::now();
-        for number in 0..6_000 {
-            tokio::time::sleep_until(start + millis(number * 10 / 3)).await;
+        for number in 0..300 * 20 {
+            tokio::time::sleep_until(start + millis(number * 1_000 / 300)).await;
             let acquire = holder.client.locks.acquire(format!("order-{number}")).wait_up_to(millis(1_000));
             callers.spawn(async move { acquire.await.is_ok() });
         }
-        let served = callers.join_all().await.into_iter().filter(|served| *served).count();
-        println!("{served} of 600 possible turns, {} of 99 locks kept", holder.kept());
-        assert!(
-            holder.is_unharmed(),
-            "{} locks kept, end of the leadership: {:?}",
-            holder.kept(),
-            holder.leadership.end_reason()
-        );
-        assert!(served >= 480, "{served} turns");
+        let turns = callers.join_all().await.into_iter().filter(|has_acquired| *has_acquired).count();
+
+        println!("{turns} of {POSSIBLE_TURNS} possible turns, {} of 99 locks kept", holder.valid_locks());
+        holder.assert_keeps_all_leases();
+        assert_in_range("the turns", turns, POSSIBLE_TURNS * 8 / 10..);
     });
 }
 
 #[test]
 fn election_is_lost_last_when_heartbeats_exceed_a_partition() {
     simulated(1, async |seed| {
-        let holder = Holder::of(1_000, seed).await;
-        holder.client.connect(&throttling());
+        let holder = Holder::with_locks(1_000, seed).await;
+
+        holder.limit_writes();
         sleep(20_000).await;
-        let fit = WRITES_A_SECOND * HEARTBEAT / 1_000;
-        println!("{} of 1,000 locks kept, where {fit} fit", holder.kept());
-        assert!(holder.leadership.is_valid(), "the lease has ended: {:?}", holder.leadership.end_reason());
-        assert!(holder.kept() * 10 >= fit * 8, "{} locks kept, where {fit} fit", holder.kept());
+
+        let writes_per_heartbeat = WRITES_PER_SECOND * HEARTBEAT / 1_000;
+        holder.assert_keeps_election_and_most_of(writes_per_heartbeat);
     });
 }
 
-/// Only one key is throttled, as in another partition.
+/// Only the election's key is throttled, as if its record were in another partition than the locks.
 #[tokio::test(start_paused = true)]
 async fn throttled_election_stops_no_other_lock() {
-    let holder = Holder::of(10, 1).await;
-    let is_hot = |body: &str| body.contains(r#"{"S":"leader"}"#);
-    holder.client.faults.set(move |call| if is_hot(&call.body) { Fault::Throttle } else { Fault::Deliver });
+    let holder = Holder::with_locks(10, 1).await;
+
+    holder.client.faults.set(|call| if key_of(call) == "leader" { Fault::Throttle } else { Fault::Deliver });
     for _ in 0..100 {
-        within(500, holder.client.locks.acquire("other")).await.unwrap().release().await.unwrap();
+        let lock = within(500, holder.client.locks.acquire("other")).await.unwrap();
+        lock.release().await.unwrap();
         sleep(100).await;
     }
-    assert!(!holder.leadership.is_valid());
-    assert_eq!(holder.kept(), 10);
+
+    assert_invalid(&holder.leadership);
+    assert_eq!(holder.valid_locks(), 10);
 }

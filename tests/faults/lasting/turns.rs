@@ -1,4 +1,5 @@
-//! One lock that more callers want than it can serve, and clients at different distances from it.
+//! One lock that more callers want than it can serve, and clients with different round trips to the store. Times that
+//! are plain numbers are in milliseconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,166 +10,226 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::network::{Client, Network, Partition};
+use crate::checks::{assert_in_range, case};
 use crate::fixture::{fence_record, table};
+use crate::pair::LEASE;
 use crate::support::{drop_after, millis, simulated, sleep, within};
 
+/// How long a caller waits for the lock.
+const PATIENCE: u64 = 1_000;
+
+/// The share of the possible turns that an overloaded lock must serve.
+const MIN_SHARE: f64 = 0.8;
+
 /// How a caller gives up.
-#[derive(Debug, Clone, Copy)]
-enum Quits {
-    /// With `wait_up_to`.
-    TimesOut,
-    /// It drops its future.
-    Drops,
-    /// The same after a random share of its patience.
-    DropsAnyTime,
-    /// Its time limit covers its work too, as that of a request handler does.
-    DropsWorkToo,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GiveUp {
+    /// The caller passes its patience to `wait_up_to`.
+    WaitUpTo,
+    /// The caller drops its future at the end of its patience.
+    Drop,
+    /// The caller drops its future at a random time, between a quarter of its patience and twice its patience.
+    DropAtRandom,
+    /// The caller drops its future at the end of its patience even while it works, as a request handler would.
+    DropEvenInWork,
 }
 
-const ALL_QUITS: [Quits; 4] = [Quits::TimesOut, Quits::Drops, Quits::DropsAnyTime, Quits::DropsWorkToo];
+impl GiveUp {
+    const ALL: [Self; 4] = [Self::WaitUpTo, Self::Drop, Self::DropAtRandom, Self::DropEvenInWork];
+}
 
+/// How the clients store the lock.
 #[derive(Debug, Clone, Copy)]
 enum Records {
-    Kept,
-    Deleted,
-    WithFence,
+    KeptAfterRelease,
+    DeletedOnRelease,
+    WithFenceRecord,
 }
 
 impl Records {
-    fn apply(self, settings: LockClientBuilder) -> LockClientBuilder {
+    fn configure(self, settings: LockClientBuilder) -> LockClientBuilder {
         match self {
-            Self::Kept => settings,
-            Self::Deleted => settings.fencing_tokens(FencingTokens::Disabled).delete_on_release(true),
-            Self::WithFence => fence_record(settings),
+            Self::KeptAfterRelease => settings,
+            Self::DeletedOnRelease => settings.fencing_tokens(FencingTokens::Disabled).delete_on_release(true),
+            Self::WithFenceRecord => fence_record(settings),
         }
     }
 }
 
-/// Callers that arrive at random, at a steady rate. All times are milliseconds.
-#[derive(Debug, Clone, Copy)]
-struct Load {
-    clients: u64,
-    /// The rate of callers, as a multiple of the capacity.
-    times: f64,
-    round_trip: u64,
-    hold: u64,
-    quits: Quits,
-    records: Records,
-    /// Each caller stores data of its own.
-    has_data: bool,
-    length: u64,
+/// The critical section, which fails the test if two holders are in it at once.
+#[derive(Default)]
+struct Resource {
+    is_in_use: AtomicBool,
 }
 
-const PATIENCE: u64 = 1_000;
+/// Frees the resource when it is dropped, so also when the work is cancelled.
+struct UseGuard<'a>(&'a Resource);
 
-const HOT_KEY: Load = Load {
-    clients: 1,
-    times: 10.0,
-    round_trip: 50,
-    hold: 5,
-    quits: Quits::TimesOut,
-    records: Records::Kept,
-    has_data: false,
-    length: 10_000,
-};
-
-/// The critical section.
-#[derive(Default)]
-struct Resource(AtomicBool);
-
-struct InUse<'a>(&'a Resource);
-
-impl Drop for InUse<'_> {
+impl Drop for UseGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.store(false, Ordering::Relaxed);
+        self.0.is_in_use.store(false, Ordering::Relaxed);
     }
 }
 
 impl Resource {
     async fn work(&self, hold: u64) {
-        assert!(!self.0.swap(true, Ordering::Relaxed), "two holders");
-        let _in_use = InUse(self);
+        let was_in_use = self.is_in_use.swap(true, Ordering::Relaxed);
+        assert!(!was_in_use, "two callers hold the lock");
+
+        let _guard = UseGuard(self);
         sleep(hold).await;
     }
 }
 
+/// Callers that arrive at random moments, at a steady mean rate.
+#[derive(Debug, Clone, Copy)]
+struct Load {
+    clients: u64,
+    /// The rate of callers, as a multiple of the rate that the lock can serve.
+    demand: f64,
+    round_trip: u64,
+    /// For how long each caller works with the lock.
+    hold: u64,
+    give_up: GiveUp,
+    records: Records,
+    /// Whether each caller stores its own data in the record.
+    has_data: bool,
+    /// For how long callers arrive.
+    length: u64,
+}
+
+/// The load that the tests vary.
+const OVERLOAD: Load = Load {
+    clients: 1,
+    demand: 10.0,
+    round_trip: 50,
+    hold: 5,
+    give_up: GiveUp::WaitUpTo,
+    records: Records::KeptAfterRelease,
+    has_data: false,
+    length: 10_000,
+};
+
 impl Load {
-    /// A turn needs a claim, the work and a release. A fence record is read and written too.
-    fn turn(self) -> u64 {
-        self.hold + self.round_trip * if matches!(self.records, Records::WithFence) { 4 } else { 2 }
+    /// The shortest possible time of a turn, which needs a claim, the work and a release.
+    fn turn_time(self) -> u64 {
+        let requests = match self.records {
+            Records::KeptAfterRelease | Records::DeletedOnRelease => 2,
+            // The fence record is read and written too.
+            Records::WithFenceRecord => 4,
+        };
+        self.hold + requests * self.round_trip
     }
 
-    async fn connect(self, network: &Network) -> Vec<Client> {
-        let (engine, mut clients) = (table().await, Vec::new());
+    /// Starts the clients on a new table. They use `network`, but with the round trip of this load.
+    async fn start_clients(self, network: &Network) -> Vec<Client> {
+        let engine = table().await;
+        let mut clients = Vec::new();
         for seed in 1..=self.clients {
-            let client = Client::new(&engine, seed, |settings| self.records.apply(settings)).await;
+            let client = Client::new(&engine, seed, |settings| self.records.configure(settings)).await;
             client.connect(&Network { round_trip: self.round_trip, ..network.clone() });
             clients.push(client);
         }
         clients
     }
 
-    /// Whether this caller has done its work.
-    async fn call(self, locks: LockClient, resource: Arc<Resource>, number: u64, patience: u64) -> bool {
-        let acquire = locks.acquire("job");
-        let acquire = if self.has_data { acquire.data(number.to_be_bytes()) } else { acquire };
+    /// Runs the caller with this `number`. Returns whether the caller has finished its work.
+    async fn call(self, locks: LockClient, resource: Arc<Resource>, number: u64, random_patience: u64) -> bool {
+        let data = number.to_be_bytes();
+        let mut acquire = locks.acquire("job");
+        if self.has_data {
+            acquire = acquire.data(data);
+        }
+
         let start = Instant::now();
-        let lock = match self.quits {
-            Quits::TimesOut => acquire.wait_up_to(millis(PATIENCE)).await.ok(),
-            Quits::Drops | Quits::DropsWorkToo => drop_after(PATIENCE, acquire).await.map(Result::unwrap),
-            Quits::DropsAnyTime => drop_after(patience, acquire).await.map(Result::unwrap),
+        let lock = match self.give_up {
+            GiveUp::WaitUpTo => acquire.wait_up_to(millis(PATIENCE)).await.ok(),
+            GiveUp::Drop | GiveUp::DropEvenInWork => drop_after(PATIENCE, acquire).await.map(Result::unwrap),
+            GiveUp::DropAtRandom => drop_after(random_patience, acquire).await.map(Result::unwrap),
         };
         let Some(lock) = lock else { return false };
-        assert!(!self.has_data || lock.data() == Some(number.to_be_bytes().to_vec()), "the data of another caller");
-        let end = start + millis(if matches!(self.quits, Quits::DropsWorkToo) { PATIENCE } else { 60_000 });
-        tokio::time::timeout_at(end, resource.work(self.hold)).await.is_ok()
+        if self.has_data {
+            assert_eq!(lock.data(), Some(data.to_vec()), "the lock has the data of another caller");
+        }
+
+        let time_limit = if self.give_up == GiveUp::DropEvenInWork { PATIENCE } else { 60_000 };
+        tokio::time::timeout_at(start + millis(time_limit), resource.work(self.hold)).await.is_ok()
     }
 
-    /// The turns that are served while callers arrive, as a share of those that were possible.
-    async fn share(self, clients: &[Client], seed: u64) -> f64 {
-        let (resource, served) = (Arc::new(Resource::default()), Arc::new(AtomicU64::new(0)));
-        let (start, mut rng, mut callers) = (Instant::now(), fastrand::Rng::with_seed(seed), JoinSet::new());
-        let (mut at, mut offered) = (start, 0);
-        while at < start + millis(self.length) {
-            tokio::time::sleep_until(at).await;
+    /// Runs the load. Returns the turns that were served while callers arrived, as a share of the possible turns.
+    async fn served_share(self, clients: &[Client], seed: u64) -> f64 {
+        let resource = Arc::new(Resource::default());
+        let served = Arc::new(AtomicU64::new(0));
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut callers = JoinSet::new();
+        let mut arrivals = 0;
+
+        let mut next_arrival = Instant::now();
+        let end = next_arrival + millis(self.length);
+        while next_arrival < end {
+            tokio::time::sleep_until(next_arrival).await;
+
             let locks = clients[rng.usize(0..clients.len())].locks.clone();
-            let call = self.call(locks, Arc::clone(&resource), offered, rng.u64(PATIENCE / 4..2 * PATIENCE));
+            let random_patience = rng.u64(PATIENCE / 4..2 * PATIENCE);
+            let call = self.call(locks, Arc::clone(&resource), arrivals, random_patience);
             let served = Arc::clone(&served);
-            callers.spawn(async move { served.fetch_add(u64::from(call.await), Ordering::Relaxed) });
-            offered += 1;
-            at += millis(self.turn()).mul_f64(2.0 * rng.f64() / self.times);
+            callers.spawn(async move {
+                if call.await {
+                    served.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+
+            arrivals += 1;
+            next_arrival += millis(self.turn_time()).mul_f64(2.0 * rng.f64() / self.demand);
         }
-        tokio::time::sleep_until(start + millis(self.length)).await;
-        let (served, possible) = (served.load(Ordering::Relaxed), offered.min(self.length / self.turn()));
+        tokio::time::sleep_until(end).await;
+
+        let served = served.load(Ordering::Relaxed);
+        let possible = arrivals.min(self.length / self.turn_time());
         callers.join_all().await;
         println!("{served} of {possible} turns: {self:?}");
         served as f64 / possible as f64
     }
 
-    /// Afterwards the lock is free, and costs what it did before.
-    fn assert_served(self, seed: u64, network: fn() -> Network, least: f64) {
+    /// Checks the served share on a network without loss or throttling.
+    fn assert_served(self, seed: u64) {
+        self.assert_served_on(Network::default, seed, MIN_SHARE);
+    }
+
+    /// Checks that at least `min_share` of the possible turns are served. Also checks that the lock is free after the
+    /// load, and that a turn then costs as few requests as usual.
+    fn assert_served_on(self, network: fn() -> Network, seed: u64, min_share: f64) {
+        let load = self;
+        let _case = case!(load);
         simulated(seed, async |seed| {
-            let clients = self.connect(&network()).await;
-            let share = self.share(&clients, seed).await;
-            assert!(share >= least, "seed {seed}: {share:.2} of the possible turns with {self:?}");
-            clients.iter().for_each(|client| client.connect(&Network::distant(self.round_trip)));
-            sleep(10_000).await;
-            let requests = || clients.iter().map(Client::requests).sum::<u64>();
-            let before = requests();
+            let clients = self.start_clients(&network()).await;
+
+            let share = self.served_share(&clients, seed).await;
+            assert_in_range("the served share of the possible turns", share, min_share..);
+
             for client in &clients {
-                within(3 * self.turn(), client.locks.acquire("job")).await.unwrap().release().await.unwrap();
+                client.connect(&Network::with_round_trip(self.round_trip));
             }
-            sleep(10_000).await;
-            assert!(requests() - before <= 7 * self.clients, "{} requests after {self:?}", requests() - before);
+            sleep(LEASE).await;
+
+            let requests = || clients.iter().map(Client::requests).sum::<u64>();
+            let requests_before = requests();
+            for client in &clients {
+                let lock = within(3 * self.turn_time(), client.locks.acquire("job")).await.unwrap();
+                lock.release().await.unwrap();
+            }
+            sleep(LEASE).await;
+            assert_in_range("the requests for one turn per client", requests() - requests_before, ..=7 * self.clients);
         });
     }
 }
 
 #[test]
 fn overloaded_lock_serves_its_capacity_however_callers_give_up() {
-    for (clients, quits) in [1, 3].into_iter().flat_map(|clients| ALL_QUITS.map(|quits| (clients, quits))) {
-        for (hold, has_data) in [(5, false), (100, true)] {
-            Load { clients, quits, hold, has_data, ..HOT_KEY }.assert_served(1, Network::default, 0.8);
+    for clients in [1, 3] {
+        for give_up in GiveUp::ALL {
+            Load { clients, give_up, hold: 5, has_data: false, ..OVERLOAD }.assert_served(1);
+            Load { clients, give_up, hold: 100, has_data: true, ..OVERLOAD }.assert_served(1);
         }
     }
 }
@@ -176,9 +237,9 @@ fn overloaded_lock_serves_its_capacity_however_callers_give_up() {
 #[test]
 fn every_load_is_served_up_to_the_capacity() {
     for clients in [1, 3] {
-        for times in [0.5, 1.1, 2.0, 30.0] {
-            for records in [Records::Kept, Records::Deleted, Records::WithFence] {
-                Load { clients, times, records, round_trip: 20, ..HOT_KEY }.assert_served(1, Network::default, 0.8);
+        for demand in [0.5, 1.1, 2.0, 30.0] {
+            for records in [Records::KeptAfterRelease, Records::DeletedOnRelease, Records::WithFenceRecord] {
+                Load { clients, demand, records, round_trip: 20, ..OVERLOAD }.assert_served(1);
             }
         }
     }
@@ -190,114 +251,157 @@ fn seeded_mixtures_of_load_are_served() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let load = Load {
             clients: rng.u64(1..=3),
-            times: 0.5 * 60_f64.powf(rng.f64()),
+            // The demand is between 0.5 and 30, on a logarithmic scale.
+            demand: 0.5 * 60_f64.powf(rng.f64()),
             round_trip: rng.u64(4..60),
             hold: rng.u64(0..150),
-            quits: ALL_QUITS[rng.usize(0..4)],
+            give_up: GiveUp::ALL[rng.usize(0..GiveUp::ALL.len())],
             has_data: rng.bool(),
-            ..HOT_KEY
+            ..OVERLOAD
         };
-        load.assert_served(seed, Network::default, 0.8);
+        load.assert_served(seed);
     }
 }
 
-/// Ten writes a second are five turns of a claim and a release, of the 22 that the round trip allows.
 #[test]
 fn throttled_lock_uses_the_capacity_that_is_left() {
+    const WRITES_PER_SECOND: f64 = 10.0;
+    let network = || Network { partition: Some(Partition::new(WRITES_PER_SECOND)), ..Network::default() };
+
     for clients in [1, 3] {
-        let network = || Network { partition: Some(Partition::new(10.0)), ..Network::default() };
-        Load { clients, round_trip: 20, length: 20_000, ..HOT_KEY }.assert_served(1, network, 0.8 * 5.0 * 0.045);
+        let load = Load { clients, round_trip: 20, length: 20_000, ..OVERLOAD };
+        // A turn needs two writes, so the partition allows 5 of the 22 turns per second that the round trip allows.
+        let turns_per_second = WRITES_PER_SECOND / 2.0;
+        let possible_share = turns_per_second * millis(load.turn_time()).as_secs_f64();
+
+        load.assert_served_on(network, 1, MIN_SHARE * possible_share);
     }
 }
 
-/// Each of the two requests of a turn is lost once in 50 times, and is sent again after a second.
 #[test]
 fn overloaded_lock_works_despite_lost_messages() {
+    const LOSS: f64 = 0.02;
+    const RESEND_AFTER: f64 = 1_000.0;
+    let network = || Network { loss: LOSS, ..Network::default() };
+
     for clients in [1, 3] {
-        let network = || Network { loss: 0.02, ..Network::default() };
-        Load { clients, length: 30_000, ..HOT_KEY }.assert_served(1, network, 0.8 * 105.0 / (105.0 + 0.04 * 1_000.0));
+        let load = Load { clients, length: 30_000, ..OVERLOAD };
+        // Each of the two requests of a turn may be lost, which delays the turn until the request is sent again.
+        let turn_time = load.turn_time() as f64;
+        let possible_share = turn_time / (turn_time + 2.0 * LOSS * RESEND_AFTER);
+
+        load.assert_served_on(network, 1, MIN_SHARE * possible_share);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn patient_callers_get_the_lock_during_an_overload() {
-    let clients = HOT_KEY.connect(&Network::default()).await;
-    let patient = (0..8).map(async |number| {
+    let clients = OVERLOAD.start_clients(&Network::default()).await;
+    let patient_callers = (0..8).map(async |number| {
         sleep(3_000 + 100 * number).await;
-        drop(within(2 * PATIENCE, clients[0].locks.acquire("job")).await.unwrap());
+        let lock = within(2 * PATIENCE, clients[0].locks.acquire("job")).await.unwrap();
+        drop(lock);
     });
-    let (share, _) = tokio::join!(HOT_KEY.share(&clients, 1), join_all(patient));
-    assert!(share >= 0.8);
+
+    let (share, _) = tokio::join!(OVERLOAD.served_share(&clients, 1), join_all(patient_callers));
+
+    assert_in_range("the served share of the possible turns", share, MIN_SHARE..);
 }
 
 #[tokio::test(start_paused = true)]
 async fn overloaded_client_leaves_turns_to_another() {
-    let clients = Load { clients: 2, ..HOT_KEY }.connect(&Network::default()).await;
-    let visits = async {
+    let clients = Load { clients: 2, ..OVERLOAD }.start_clients(&Network::default()).await;
+    let overloaded_client = &clients[..1];
+    let turns_of_other_client = async {
         for _ in 0..3 {
             sleep(1_500).await;
-            within(3_000, clients[1].locks.acquire("job")).await.unwrap().release().await.unwrap();
+            let lock = within(3_000, clients[1].locks.acquire("job")).await.unwrap();
+            lock.release().await.unwrap();
         }
     };
-    let (share, ()) = tokio::join!(HOT_KEY.share(&clients[..1], 1), visits);
-    assert!(share >= 0.8);
+
+    let (share, ()) = tokio::join!(OVERLOAD.served_share(overloaded_client, 1), turns_of_other_client);
+
+    assert_in_range("the served share of the possible turns", share, MIN_SHARE..);
 }
 
-/// Each client loops on the lock. Returns its turns.
-async fn turns_by_distance(round_trips: &[u64], hold: u64, records: Records, length: u64) -> Vec<u64> {
-    let clients = Load { clients: round_trips.len() as u64, records, ..HOT_KEY }.connect(&Network::default()).await;
-    let (resource, end) = (Resource::default(), Instant::now() + millis(length));
-    let loops = clients.iter().zip(round_trips).map(async |(client, round_trip)| {
-        client.connect(&Network::distant(*round_trip));
-        let mut turns = 0;
-        while let Ok(lock) = tokio::time::timeout_at(end, client.locks.acquire("job")).await {
-            resource.work(hold).await;
-            lock.unwrap().release().await.unwrap();
-            turns += 1;
-        }
-        turns
-    });
-    join_all(loops).await
+/// Clients with different round trips, which each take the lock in a loop.
+#[derive(Debug)]
+struct Race {
+    round_trips: &'static [u64],
+    hold: u64,
+    records: Records,
+    length: u64,
+}
+
+impl Race {
+    async fn turns_of_each_client(&self) -> Vec<u64> {
+        let load = Load { clients: self.round_trips.len() as u64, records: self.records, ..OVERLOAD };
+        let clients = load.start_clients(&Network::default()).await;
+        let resource = Resource::default();
+        let end = Instant::now() + millis(self.length);
+
+        let loops = clients.iter().zip(self.round_trips).map(async |(client, round_trip)| {
+            client.connect(&Network::with_round_trip(*round_trip));
+            let mut turns = 0;
+            while let Ok(acquired) = tokio::time::timeout_at(end, client.locks.acquire("job")).await {
+                let lock = acquired.unwrap();
+                resource.work(self.hold).await;
+                lock.release().await.unwrap();
+                turns += 1;
+            }
+            turns
+        });
+        join_all(loops).await
+    }
 }
 
 #[test]
 fn distant_client_gets_a_fifth_of_an_even_share() {
-    for (round_trips, hold, records, length) in [
-        (&[8, 8, 32][..], 200, Records::Kept, 60_000),
-        (&[8, 8, 32], 200, Records::Deleted, 60_000),
-        (&[20, 20, 20, 80], 50, Records::Kept, 30_000),
-        (&[20, 80], 10, Records::Kept, 30_000),
+    for race in [
+        Race { round_trips: &[8, 8, 32], hold: 200, records: Records::KeptAfterRelease, length: 60_000 },
+        Race { round_trips: &[8, 8, 32], hold: 200, records: Records::DeletedOnRelease, length: 60_000 },
+        Race { round_trips: &[20, 20, 20, 80], hold: 50, records: Records::KeptAfterRelease, length: 30_000 },
+        Race { round_trips: &[20, 80], hold: 10, records: Records::KeptAfterRelease, length: 30_000 },
     ] {
-        let turns = simulated(1, |_| turns_by_distance(round_trips, hold, records, length));
-        println!("round trips of {round_trips:?} ms, holds of {hold} ms, {records:?}: {turns:?}");
-        let even = turns.iter().sum::<u64>() / turns.len() as u64;
-        assert!(turns.iter().all(|turns| turns * 5 >= even));
+        let turns = simulated(1, |_| race.turns_of_each_client());
+
+        println!("{race:?}: {turns:?} turns");
+        let even_share = turns.iter().sum::<u64>() / turns.len() as u64;
+        assert_in_range("the fewest turns of a client", *turns.iter().min().unwrap(), even_share.div_ceil(5)..);
     }
 }
 
-/// The rival dies with the lock each time that it gets it, which blocks the lock for a lease. The rest of the time is
-/// there for the healthy client.
+/// The rival crashes each time that it has acquired the lock, which blocks the lock for a lease. The healthy client can
+/// use the rest of the time.
 #[tokio::test(start_paused = true)]
 async fn rival_in_a_crash_loop_costs_only_its_leases() {
-    let (engine, network, crashes) = (table().await, Network::distant(20), AtomicU64::new(0));
+    let load = Load { round_trip: 20, hold: 100, demand: 3.0, length: 100_000, ..OVERLOAD };
+    let engine = table().await;
+    let network = Network::with_round_trip(load.round_trip);
     let healthy = Client::new(&engine, 1, |settings| settings).await;
     healthy.connect(&network);
+
+    let mut crashes = 0;
     let crash_loop = async {
         for seed in 2.. {
             let rival = Client::new(&engine, seed, |settings| settings).await;
             rival.connect(&network);
             let lock = rival.locks.acquire("job").await.unwrap();
-            crashes.fetch_add(1, Ordering::Relaxed);
+
+            // Dropping the client stops its keeper, so the lock is neither renewed nor released.
+            crashes += 1;
             drop(rival);
             sleep(15_000).await;
             drop(lock);
         }
     };
-    let load = Load { round_trip: 20, hold: 100, times: 3.0, length: 100_000, ..HOT_KEY };
     let share = tokio::select! { biased;
-        share = load.share(std::slice::from_ref(&healthy), 1) => share,
-        () = crash_loop => unreachable!(),
+        share = load.served_share(std::slice::from_ref(&healthy), 1) => share,
+        () = crash_loop => unreachable!("the crash loop has no end"),
     };
-    let blocked = crashes.into_inner() as f64 / 10.0;
-    assert!((0.3..=0.7).contains(&blocked) && share >= 0.8 * (1.0 - blocked), "{share} with {blocked} blocked");
+
+    let blocked_share = (crashes * LEASE) as f64 / load.length as f64;
+    assert_in_range("the share of the time that the rival has blocked", blocked_share, 0.3..=0.7);
+    assert_in_range("the served share of the possible turns", share, MIN_SHARE * (1.0 - blocked_share)..);
 }

@@ -1,8 +1,9 @@
-//! The work of each leader, and the resource that it writes to.
+//! The work of each leader, and the resource that the work writes to.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
 use aws_sdk_dynamodb::types::TransactWriteItem;
 use dynamo_elector::{Embedded, Fence, Leadership, Service, WorkResult};
 
@@ -13,11 +14,12 @@ use crate::world::{Acts, Invariants, World};
 pub(super) struct Resource {
     engine: Embedded,
     invariants: Arc<Invariants>,
-    /// The tokens whose writes it accepted, in order.
-    accepted: Mutex<Vec<u64>>,
+    /// The fencing token of each accepted write, in order.
+    accepted_tokens: Mutex<Vec<u64>>,
     rejected: AtomicU64,
 }
 
+/// How many fenced writes the resource has accepted and rejected. A failed check of the fence counts as rejected too.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Writes {
     pub(super) accepted: usize,
@@ -26,43 +28,65 @@ pub(super) struct Writes {
 
 impl Resource {
     pub(super) fn new(world: &World) -> Self {
-        let (engine, invariants) = (world.engine.clone(), Arc::clone(&world.invariants));
-        Self { engine, invariants, accepted: Mutex::default(), rejected: AtomicU64::default() }
+        Self {
+            engine: world.engine.clone(),
+            invariants: Arc::clone(&world.invariants),
+            accepted_tokens: Mutex::default(),
+            rejected: AtomicU64::default(),
+        }
     }
 
     pub(super) fn writes(&self) -> Writes {
-        Writes { accepted: self.accepted.lock().unwrap().len(), rejected: self.rejected.load(Ordering::Relaxed) }
+        Writes { accepted: self.accepted_tokens.lock().unwrap().len(), rejected: self.rejected.load(Ordering::Relaxed) }
     }
 
-    /// I4: the resource accepts no write of an older term after one of a newer term.
-    fn accepted(&self, number: u64) {
-        let mut accepted = self.accepted.lock().unwrap();
-        let highest = accepted.last().copied().unwrap_or(0);
-        accepted.push(number);
-        if number < highest {
-            self.invariants.report_violation(format!("a write of {number} was accepted after one of {highest}"));
-        }
-    }
-
-    /// Checks the fence in a transaction. It succeeds only until a newer term starts.
-    async fn check(&self, fence: &Fence) {
+    /// Checks the fence in a transaction, which may succeed only until a newer term starts.
+    async fn check_in_transaction(&self, fence: &Fence) {
         let Ok(check) = fence.condition_check() else { return };
-        let newest = self.invariants.highest_token("e");
-        let check = TransactWriteItem::builder().condition_check(check).build();
-        let accepted = self.engine.client().transact_write_items().transact_items(check).send().await.is_ok();
-        if accepted && fence.number() < newest {
-            self.invariants.report_violation(format!(
-                "the fence record accepts {}, although {newest} has been elected",
-                fence.number()
-            ));
-        }
-        if !accepted {
+        let token = fence.number();
+        let newest_token = self.invariants.highest_token("e");
+
+        let item = TransactWriteItem::builder().condition_check(check).build();
+        let result = self.engine.client().transact_write_items().transact_items(item).send().await;
+
+        if result.is_err() {
             self.rejected.fetch_add(1, Ordering::Relaxed);
+        } else if token < newest_token {
+            let violation = format!("the fence record accepts the fencing token {token} in term {newest_token}");
+            self.invariants.report_violation(violation);
+        }
+    }
+
+    /// Writes to the item under the condition of `fence`. Returns whether the write was accepted.
+    async fn write(&self, writer: &str, fence: &Fence) -> bool {
+        let update = self.engine.client().update_item().table_name("locks").key("key", text("ledger"));
+        let update = update.update_expression("SET writer = :w").expression_attribute_values(":w", text(writer));
+
+        let Err(error) = fence.condition().apply_to(update).unwrap().send().await else {
+            self.check_accepted_write(fence.number());
+            return true;
+        };
+        if error.as_service_error().is_some_and(UpdateItemError::is_conditional_check_failed_exception) {
+            self.rejected.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.invariants.report_violation(format!("a fenced write failed for another reason: {error:?}"));
+        }
+        false
+    }
+
+    /// Records an accepted write, and checks that the write before it does not belong to a newer term (I4).
+    fn check_accepted_write(&self, token: u64) {
+        let mut accepted_tokens = self.accepted_tokens.lock().unwrap();
+        let previous = accepted_tokens.last().copied().unwrap_or(0);
+        accepted_tokens.push(token);
+
+        if token < previous {
+            self.invariants.report_violation(format!("a write of term {token} was accepted after term {previous}"));
         }
     }
 }
 
-/// Writes to the resource, at once or much later, whatever has happened to the leadership by then.
+/// Writes to the resource, soon or much later, whatever has happened to the leadership by then.
 pub(super) struct Worker {
     pub(super) name: String,
     pub(super) resource: Arc<Resource>,
@@ -70,47 +94,38 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    fn write(&mut self, leadership: &Leadership) {
-        let (fence, resource, name) = (leadership.fence(), Arc::clone(&self.resource), self.name.clone());
-        let pause = if self.rng.u32(0..5) == 0 { self.rng.u64(2_000..40_000) } else { self.rng.u64(1..400) };
-        let ledger = resource.engine.client().update_item().table_name("locks").key("key", text("ledger"));
-        let write = ledger.update_expression("SET writer = :w").expression_attribute_values(":w", text(&name));
+    fn spawn_write(&mut self, leadership: &Leadership) {
+        let fence = leadership.fence();
+        let resource = Arc::clone(&self.resource);
+        let name = self.name.clone();
+        let is_late = self.rng.u32(0..5) == 0;
+        let delay = if is_late { self.rng.u64(2_000..40_000) } else { self.rng.u64(1..400) };
+
         tokio::spawn(async move {
-            sleep(pause).await;
-            resource.check(&fence).await;
-            let done = fence.condition().apply_to(write).unwrap().send().await;
-            resource
-                .invariants
-                .journal
-                .line(&name, &format!("# {} writes after {pause} ms: {}", fence.number(), done.is_ok()));
-            match done {
-                Ok(_) => resource.accepted(fence.number()),
-                Err(error)
-                    if error.as_service_error().is_some_and(|error| error.is_conditional_check_failed_exception()) =>
-                {
-                    resource.rejected.fetch_add(1, Ordering::Relaxed);
-                }
-                Err(error) => {
-                    resource.invariants.report_violation(format!("a fenced write failed for another reason: {error:?}"))
-                }
-            }
+            sleep(delay).await;
+            resource.check_in_transaction(&fence).await;
+            let is_accepted = resource.write(&name, &fence).await;
+
+            let line = format!("# {} writes after {delay} ms: {is_accepted}", fence.number());
+            resource.invariants.journal.line(&name, &line);
         });
     }
 }
 
 impl Service for Worker {
     async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
-        let _working = self.resource.invariants.work("e", &self.name, &leadership, Acts::WhileValid);
+        let _work = self.resource.invariants.begin_work("e", &self.name, &leadership, Acts::WhileValid);
         loop {
             let pause = self.rng.u64(200..1_500);
             tokio::select! { biased;
                 () = leadership.cancelled() => break,
-                () = sleep(pause) => self.write(&leadership),
+                () = sleep(pause) => self.spawn_write(&leadership),
             }
         }
+
         // Some work ends within the drain timeout, and some does not.
         sleep(self.rng.u64(0..4_000)).await;
-        self.write(&leadership);
+        self.spawn_write(&leadership);
         Ok(())
     }
 }

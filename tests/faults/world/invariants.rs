@@ -1,4 +1,4 @@
-//! What must hold in every run, whatever its workload. A violation is recorded, and the run goes on.
+//! The invariants of every run, whatever its workload. A violation is recorded, and the run continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,22 +17,29 @@ pub(crate) enum Acts {
     UntilItEnds,
 }
 
-/// Why exclusion does not cover a process for a while.
+/// Why a process is exempt from mutual exclusion for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Excuse {
-    /// It may consider an expired lease valid (A5). The fence still covers it.
+    /// The process may consider an expired lease valid (A5). The fence must still refuse its writes.
     WrongClock,
-    /// It knows that its lease has expired, but its work has had no time to stop.
+    /// The process knows that its lease has expired, but its work has had no time to stop.
     Suspended,
+}
+
+#[derive(Debug)]
+struct Work {
+    leadership: LeadershipView,
+    acts: Acts,
 }
 
 #[derive(Debug, Default)]
 struct Election {
-    /// By the name of their process, with those that have crashed.
+    /// The electors by the name of their process, including processes that have crashed.
     electors: BTreeMap<String, Elector>,
-    work: BTreeMap<String, (LeadershipView, Acts)>,
+    /// The running work by the name of its process.
+    work: BTreeMap<String, Work>,
     /// The fencing tokens of all terms, in order.
-    terms: Vec<u64>,
+    fencing_tokens: Vec<u64>,
 }
 
 #[derive(Debug)]
@@ -44,17 +51,18 @@ pub(crate) struct Invariants {
     violations: Mutex<Vec<String>>,
 }
 
-/// Exists for as long as the work of a term. It has a view, so the lease is not released before it is dropped.
-pub(crate) struct Working {
+/// The work of a term owns this guard while it runs. The invariants keep a view of the leadership until the guard is
+/// dropped, so the lease is not released earlier.
+pub(crate) struct WorkGuard {
     invariants: Arc<Invariants>,
     election: String,
     process: String,
 }
 
-impl Drop for Working {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
-        // The view is dropped outside the lock.
-        let _work = self.invariants.with(&self.election, |election| election.work.remove(&self.process));
+        // The variable makes the view outlive the lock of the mutex.
+        let _work = self.invariants.with_election(&self.election, |election| election.work.remove(&self.process));
     }
 }
 
@@ -73,28 +81,31 @@ impl Invariants {
         self.violations.lock().unwrap().clone()
     }
 
-    fn with<T>(&self, election: &str, act: impl FnOnce(&mut Election) -> T) -> T {
+    fn with_election<T>(&self, election: &str, act: impl FnOnce(&mut Election) -> T) -> T {
         act(self.elections.lock().unwrap().entry(election.to_owned()).or_default())
     }
 
     /// Records the transitions of this elector, and checks its terms from now on.
     pub(super) fn watch(self: &Arc<Self>, process: &str, elector: &Elector) {
-        let (invariants, name, election) = (Arc::clone(self), process.to_owned(), elector.name().to_owned());
-        self.journal.follow(process, elector, move |token| invariants.elected(&election, &name, token));
-        self.with(elector.name(), |election| election.electors.insert(process.to_owned(), elector.clone()));
+        let invariants = Arc::clone(self);
+        let process_name = process.to_owned();
+        let election = elector.name().to_owned();
+        self.journal.follow(process, elector, move |token| invariants.check_new_term(&election, &process_name, token));
+
+        self.with_election(elector.name(), |election| election.electors.insert(process.to_owned(), elector.clone()));
     }
 
-    /// The work of a term begins.
-    pub(crate) fn work(
+    /// Notes that the work of a term begins. The work ends when the returned guard is dropped.
+    pub(crate) fn begin_work(
         self: &Arc<Self>,
         election: &str,
         process: &str,
         leadership: &Leadership,
         acts: Acts,
-    ) -> Working {
-        let (election, process) = (election.to_owned(), process.to_owned());
-        self.with(&election, |election| election.work.insert(process.clone(), (leadership.view(), acts)));
-        Working { invariants: Arc::clone(self), election, process }
+    ) -> WorkGuard {
+        let work = Work { leadership: leadership.view(), acts };
+        self.with_election(election, |election| election.work.insert(process.to_owned(), work));
+        WorkGuard { invariants: Arc::clone(self), election: election.to_owned(), process: process.to_owned() }
     }
 
     pub(super) fn excuse(&self, process: &str, excuse: Excuse, until: Instant) {
@@ -105,45 +116,57 @@ impl Invariants {
         self.excuses.lock().unwrap().get(&(process.to_owned(), excuse)).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// I1: at most one process may act in each election at this moment, by its status or by its work.
+    /// Checks that at most one process acts in each election at this moment, by its status or by its work (I1).
     pub(super) fn check_exclusion(&self) {
-        self.elections.lock().unwrap().iter().for_each(|(name, election)| self.check(name, election));
+        for (name, election) in &*self.elections.lock().unwrap() {
+            self.check_election(name, election);
+        }
     }
 
-    /// The same for one election.
+    /// Checks mutual exclusion in one election.
     pub(super) fn check_exclusion_in(&self, name: &str) {
-        self.with(name, |election| self.check(name, election));
+        self.with_election(name, |election| self.check_election(name, election));
     }
 
-    fn check(&self, name: &str, election: &Election) {
-        let at_work = election.work.iter().filter(|(process, (view, acts))| {
-            view.is_valid() || *acts == Acts::UntilItEnds && !self.is_excused(process, Excuse::Suspended)
-        });
-        let leading = election.electors.iter().filter(|(_, elector)| elector.status().latest().is_leader());
-        let acting = at_work.map(|(process, _)| process).chain(leading.map(|(process, _)| process));
-        let acting: BTreeSet<&String> =
-            acting.filter(|process| !self.is_excused(process, Excuse::WrongClock)).collect();
+    fn check_election(&self, name: &str, election: &Election) {
+        let mut acting = BTreeSet::new();
+        for (process, work) in &election.work {
+            let acts_without_lease = work.acts == Acts::UntilItEnds && !self.is_excused(process, Excuse::Suspended);
+            if work.leadership.is_valid() || acts_without_lease {
+                acting.insert(process);
+            }
+        }
+        for (process, elector) in &election.electors {
+            if elector.status().latest().is_leader() {
+                acting.insert(process);
+            }
+        }
+
+        acting.retain(|process| !self.is_excused(process, Excuse::WrongClock));
         if acting.len() > 1 {
             self.report_violation(format!("{acting:?} act in {name} at the same time"));
         }
     }
 
-    /// I2: fencing tokens increase from term to term.
-    fn elected(&self, election: &str, process: &str, token: u64) {
+    /// Records a new term, and checks that its fencing token is above those of all earlier terms (I2).
+    fn check_new_term(&self, election: &str, process: &str, token: u64) {
         let highest = self.highest_token(election);
-        self.with(election, |election| election.terms.push(token));
+        self.with_election(election, |election| election.fencing_tokens.push(token));
+
         if token <= highest && !self.is_excused(process, Excuse::WrongClock) {
-            self.report_violation(format!("{token} was elected after {highest} in {election}"));
+            self.report_violation(format!(
+                "a term of {election} has the fencing token {token}, after one had {highest}"
+            ));
         }
     }
 
-    /// 0 before the first term.
+    /// The highest fencing token of the election's terms so far, or 0 before the first term.
     pub(crate) fn highest_token(&self, election: &str) -> u64 {
-        self.with(election, |election| election.terms.iter().copied().max().unwrap_or(0))
+        self.with_election(election, |election| election.fencing_tokens.iter().copied().max().unwrap_or(0))
     }
 
     /// How many terms have begun, in all elections.
     pub(crate) fn terms(&self) -> usize {
-        self.elections.lock().unwrap().values().map(|election| election.terms.len()).sum()
+        self.elections.lock().unwrap().values().map(|election| election.fencing_tokens.len()).sum()
     }
 }

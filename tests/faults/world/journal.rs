@@ -1,4 +1,5 @@
-//! A trace of everything that happens in a run, with its simulated time. It must be the same when a seed runs again.
+//! A trace of everything that happens in a run, with its simulated time. A seed must give the same journal each time
+//! that it runs.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
@@ -7,8 +8,8 @@ use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::config::http::HttpResponse;
 use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture};
 use aws_smithy_runtime_api::client::result::ConnectorError;
-use dynamo_elector::Elector;
 use dynamo_elector::testing::{Call, Fault};
+use dynamo_elector::{Elector, Transition};
 use futures::StreamExt;
 use tokio::time::Instant;
 
@@ -46,12 +47,16 @@ impl Journal {
         self.text.lock().unwrap().clone()
     }
 
-    /// The same client, with its responses recorded when they arrive.
+    /// Returns a copy of `client` that records each response when it arrives.
     pub(crate) fn record_responses(&self, replica: &str, client: &Client) -> Client {
-        let (replica, journal) = (replica.to_owned(), self.clone());
+        let replica = replica.to_owned();
+        let journal = self.clone();
+
         between(client, move |request, store| {
             let target = request.headers().get("x-amz-target").unwrap_or_default().to_owned();
-            let (replica, journal, response) = (replica.clone(), journal.clone(), store.call(request));
+            let replica = replica.clone();
+            let journal = journal.clone();
+            let response = store.call(request);
             HttpConnectorFuture::new(async move {
                 let response = response.await;
                 journal.line(&replica, &describe(&target, &response));
@@ -60,14 +65,17 @@ impl Journal {
         })
     }
 
-    /// Records every transition, and calls `elected` with the token of each new term.
-    pub(crate) fn follow(&self, replica: &str, elector: &Elector, elected: impl Fn(u64) + Send + 'static) {
-        let (journal, replica, mut transitions) = (self.clone(), replica.to_owned(), elector.transitions());
+    /// Records every transition, and calls `on_elected` with the fencing token of each new term.
+    pub(crate) fn follow(&self, replica: &str, elector: &Elector, on_elected: impl Fn(u64) + Send + 'static) {
+        let journal = self.clone();
+        let replica = replica.to_owned();
+        let mut transitions = elector.transitions();
+
         tokio::spawn(async move {
             while let Some(transition) = transitions.next().await {
                 journal.line(&replica, &format!("= {transition:?}"));
-                if let dynamo_elector::Transition::Elected { fencing_token, .. } = transition {
-                    elected(fencing_token);
+                if let Transition::Elected { fencing_token, .. } = transition {
+                    on_elected(fencing_token);
                 }
             }
         });
@@ -76,7 +84,7 @@ impl Journal {
 
 fn describe(target: &str, response: &Result<HttpResponse, ConnectorError>) -> String {
     match response {
-        // The engine generates the table's id and creation time, so these responses are left out.
+        // The engine generates the table's id and creation time, so the bodies of these responses are left out.
         Ok(response) if target.ends_with("Table") => format!("< {}", response.status().as_u16()),
         Ok(response) => {
             format!("< {} {}", response.status().as_u16(), sorted(response.body().bytes().unwrap_or_default()))
