@@ -47,12 +47,12 @@ pub(crate) struct Candidate {
     work: LeaderWork,
     watcher: Watcher,
     callbacks: Arc<Mutex<CallbackLog>>,
-    /// The count of the operator's instructions at the last check, if the candidate then reported a pause and its reads
-    /// worked.
+    /// Set if the candidate reported a pause at the last check, and its reads worked. The value is the number of the
+    /// operator's instructions at that check, which identifies the pause.
     reported_pause: Option<u32>,
 }
 
-/// Works until it is told to fail, or until `drain` after the end of the term.
+/// The leader's work. It fails when `failure` is notified, and otherwise returns `drain` after the end of the term.
 async fn work(leadership: Leadership, failure: Arc<Notify>, drain: Duration) -> WorkResult {
     tokio::select! { biased;
         () = leadership.cancelled() => {}
@@ -63,7 +63,7 @@ async fn work(leadership: Leadership, failure: Arc<Notify>, drain: Duration) -> 
 }
 
 impl Candidate {
-    /// Starts a candidate with random settings, which advertises the name of its process.
+    /// Starts a candidate with random settings. The candidate advertises the name of its process.
     pub(crate) fn start(process: Process, leader_work: LeaderWork, rng: &mut Rng) -> Self {
         let failure = Arc::new(Notify::new());
         let callbacks = Arc::new(Mutex::new(CallbackLog::default()));
@@ -157,7 +157,8 @@ impl Candidate {
         }
     }
 
-    /// Whether the candidate polls the record. It sends no reads from its election until its release is over.
+    /// Whether the candidate polls the record. A candidate sends no reads from the start of its term until its release
+    /// is over.
     fn is_reading(&self) -> bool {
         !self.is_shut_down && self.watcher.replay().phase == TermPhase::Released
     }
@@ -169,6 +170,7 @@ impl Candidate {
 
         checker.of(name, Property::CallbackKnowsLeader).expect("the leader", &log.leader, &status.leader);
 
+        // Each term has all three calls, except that the last term of a running candidate may be incomplete.
         let elections = log.calls.iter().filter(|(callback, _)| *callback == Callback::Elected);
         let whole_term = |token| [Callback::Elected, Callback::Demoted, Callback::Released].map(|call| (call, token));
         let mut expected: Vec<_> = elections.flat_map(|(_, fencing_token)| whole_term(*fencing_token)).collect();
@@ -217,6 +219,7 @@ impl Candidate {
             .when(can_read && self.reported_pause == Some(truth.instructions))
             .expect("operator_paused_ratio", ratio, 1.0);
 
+        // After nine seconds, no read from the time of the previous network can still fail.
         let is_steady = can_read && truth.is_election_paused && self.process.has_had_network_for(seconds(9));
         self.reported_pause = if is_steady && ratio == 1.0 { Some(truth.instructions) } else { None };
     }

@@ -27,19 +27,20 @@ pub(crate) enum Property {
     NoRedirectToItself,
     /// The gauges of a process's own term, pause and shards agree with its status.
     GaugesMatchStatus,
-    /// A process that can't read an operator's pause does not report one.
+    /// A process that can't read an operator's pause reports no pause.
     UnconfirmedPauseIsNotReported,
     /// A process that can read the table reports the pause that the table has.
     ReadablePauseIsReported,
-    /// A pause that a process has reported stays reported while the process can read it, even if its writes fail.
+    /// A pause that a process has reported stays reported while the process can read the pause, even if its writes
+    /// fail.
     PauseDoesNotFlicker,
     /// A follower whose reads fail has an error, and a candidate is then not ready.
     FailingReadsAreReported,
     /// A candidate whose write was denied has an error and is not ready, for as long as its writes are denied.
     DeniedWritesAreReported,
-    /// After a calm stretch no process has an error, and each candidate is ready.
+    /// In a calm period no process has an error, and each candidate is ready.
     ErrorsClearInCalm,
-    /// After a calm stretch all processes name the leader in the table, and its gauges show what the table has.
+    /// In a calm period all processes name the leader in the table, and their gauges agree with the table.
     ReportsMatchTableInCalm,
 }
 
@@ -57,7 +58,7 @@ impl Property {
             | Self::CallbacksPairUp
             | Self::NoRedirectToItself
             | Self::PauseDoesNotFlicker => Duration::ZERO,
-            // The leader may change during a calm stretch, and followers learn of it at their next read.
+            // The leader may change during a calm period, and followers learn of the change at their next read.
             Self::ErrorsClearInCalm | Self::ReportsMatchTableInCalm => seconds(4),
             // The next read is due within 10 s even after a denial, and a read without a response fails after 8 s.
             Self::UnconfirmedPauseIsNotReported | Self::ReadablePauseIsReported | Self::FailingReadsAreReported => {
@@ -67,12 +68,21 @@ impl Property {
     }
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CheckedValue {
+    process: String,
+    property: Property,
+    what: &'static str,
+}
+
 /// Collects the story and the violations of one seed.
 pub(crate) struct Checker {
     began: Instant,
     /// What has happened, and the first violation of each property.
     story: Vec<String>,
-    violated_since: BTreeMap<(String, Property, &'static str), Instant>,
+    /// Since when each value that is wrong now has been wrong.
+    violated_since: BTreeMap<CheckedValue, Instant>,
+    /// The properties that were violated for longer than their tolerance.
     failed: BTreeSet<Property>,
 }
 
@@ -81,11 +91,12 @@ impl Checker {
         Self { began: Instant::now(), story: Vec::new(), violated_since: BTreeMap::new(), failed: BTreeSet::new() }
     }
 
-    pub(crate) fn tell(&mut self, event: &str) {
+    /// Adds a line to the story.
+    pub(crate) fn note(&mut self, event: &str) {
         self.story.push(format!("{:6.1} s  {event}", self.began.elapsed().as_secs_f64()));
     }
 
-    /// The checks of one property for one process.
+    /// Begins the checks of one property for one process.
     pub(crate) fn of<'a>(&'a mut self, process: &'a str, property: Property) -> Checks<'a> {
         Checks { checker: self, process, property, applies: true }
     }
@@ -99,6 +110,7 @@ impl Checker {
     }
 }
 
+/// The checks of one property for one process, at one moment.
 pub(crate) struct Checks<'a> {
     checker: &'a mut Checker,
     process: &'a str,
@@ -112,18 +124,24 @@ impl Checks<'_> {
         Self { applies: condition, ..self }
     }
 
-    /// Notes whether the value called `what` is as expected now. Call this at every check, so that violations end.
+    /// Notes whether the value called `what` is as expected now. Call this method at every check, because
+    /// a violation ends only with a call that passes.
     pub(crate) fn expect<T: PartialEq + Debug>(self, what: &'static str, reported: T, expected: T) -> Self {
-        let key = (self.process.to_owned(), self.property, what);
+        let key = CheckedValue { process: self.process.to_owned(), property: self.property, what };
         if !self.applies || reported == expected {
             self.checker.violated_since.remove(&key);
             return self;
         }
 
         let lasted = self.checker.violated_since.entry(key).or_insert_with(Instant::now).elapsed();
-        if lasted >= self.property.tolerance() && self.checker.failed.insert(self.property) {
+        if lasted < self.property.tolerance() {
+            return self;
+        }
+
+        let is_first_failure = self.checker.failed.insert(self.property);
+        if is_first_failure {
             let Self { process, property, .. } = self;
-            self.checker.tell(&format!(
+            self.checker.note(&format!(
                 "VIOLATED {property:?} on {process}, for {lasted:?}: {what} is {reported:?}, and should be {expected:?}"
             ));
         }

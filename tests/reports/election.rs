@@ -11,9 +11,9 @@ use crate::checker::Checker;
 use crate::fixture::table;
 use crate::gauges::GaugeRecorder;
 use crate::process::Process;
-use crate::story::{Cast, Period};
+use crate::story::{Period, System};
 use crate::support::{hand_off, seconds};
-use crate::truth::{ELECTION, JOB, Truth, check_follower};
+use crate::truth::{ELECTION, JOB, Leader, Truth, check_follower};
 use crate::watcher::Watcher;
 
 pub(crate) struct Election {
@@ -34,7 +34,7 @@ pub(crate) struct Election {
 
 impl Election {
     pub(crate) async fn new(seed: u64, recorder: GaugeRecorder, work: LeaderWork) -> Self {
-        // The story draws from `seed` itself.
+        // The story uses `seed` itself, so the inverted seed gives independent random numbers.
         let mut rng = Rng::with_seed(!seed);
         let engine = table().await;
         let operator = Process::start(&engine, &recorder, "operator", |settings| settings).await.locks;
@@ -58,7 +58,9 @@ impl Election {
             truth: Truth::default(),
             leader_read_at: Instant::now(),
         };
-        for _ in 0..rng.choice([1, 2, 2, 3]).unwrap() {
+
+        let candidates = rng.choice([1, 2, 2, 3]).unwrap();
+        for _ in 0..candidates {
             election.add_candidate(&mut rng).await;
         }
         election
@@ -77,11 +79,15 @@ impl Election {
         name
     }
 
-    /// The leader in half of the draws, if there is one. Otherwise any candidate that has not been shut down.
+    /// Chooses the leader in half of the calls, if there is a leader. Otherwise chooses any candidate that has not been
+    /// shut down.
     fn choose_candidate(&mut self, rng: &mut Rng) -> &mut Candidate {
         let mut running: Vec<_> = self.candidates.iter_mut().filter(|candidate| !candidate.is_shut_down).collect();
         let leader = running.iter().position(|candidate| candidate.elector.status().latest().is_leader());
-        let index = leader.filter(|_| rng.bool()).unwrap_or_else(|| rng.usize(..running.len()));
+        let index = match leader {
+            Some(index) if rng.bool() => index,
+            _ => rng.usize(..running.len()),
+        };
         running.swap_remove(index)
     }
 
@@ -147,17 +153,17 @@ impl Election {
     }
 
     /// The holder in the record, if that process still leads.
-    async fn read_leader(&self) -> Option<(String, u64)> {
+    async fn read_leader(&self) -> Option<Leader> {
         let record = self.operator.get(ELECTION).await.unwrap().filter(|record| !record.is_released())?;
         let address = String::from_utf8(record.data().unwrap().to_vec()).unwrap();
 
         let holder = self.candidates.iter().find(|candidate| candidate.process.name == address).unwrap();
         let leads = holder.elector.status().latest().is_leader();
-        if leads { Some((address, record.fencing_token().unwrap())) } else { None }
+        if leads { Some(Leader { address, fencing_token: record.fencing_token().unwrap() }) } else { None }
     }
 }
 
-impl Cast for Election {
+impl System for Election {
     fn processes(&mut self) -> Vec<&mut Process> {
         let running = self.candidates.iter_mut().filter(|candidate| !candidate.is_shut_down);
         running.map(|candidate| &mut candidate.process).chain([&mut self.observer_process]).collect()

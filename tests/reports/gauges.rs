@@ -1,7 +1,7 @@
 //! A metrics recorder that keeps the gauges of each simulated process apart.
 //!
-//! All processes of a story share one thread, and so one recorder. But each lock client records its metrics in a task of
-//! its own, so the current task tells the processes apart.
+//! All processes of a story share one thread, and so one recorder. But each lock client records its metrics in a task
+//! of its own, so the current task tells the processes apart.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use tokio::task::Id;
 
-/// The gauges of one process by the name of their metric. A process has one election or group, and one job at most.
+/// The gauges of one process by the name of their metric. Labels are ignored, because a process has one election or
+/// group, and one job at most.
 #[derive(Clone, Default)]
 pub(crate) struct Gauges(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
 

@@ -10,7 +10,7 @@ use crate::checker::{Checker, Property};
 use crate::fixture::table;
 use crate::gauges::GaugeRecorder;
 use crate::process::Process;
-use crate::story::{Cast, Period};
+use crate::story::{Period, System};
 use crate::support::{seconds, sleep};
 
 const GROUP: &str = "orders";
@@ -137,7 +137,7 @@ impl Group {
     }
 }
 
-impl Cast for Group {
+impl System for Group {
     fn processes(&mut self) -> Vec<&mut Process> {
         self.members.iter_mut().filter(|member| !member.is_shut_down).map(|member| &mut member.process).collect()
     }

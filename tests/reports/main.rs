@@ -1,8 +1,9 @@
-//! Checks that what a process reports is true and arrives in time: its status, transitions, callbacks, health and gauges.
+//! Checks that what a process reports is true and arrives in time: its status, transitions, callbacks, health and
+//! gauges.
 //!
-//! Each seed makes up a story of faults, pauses, handoffs, failing work and restarts, with calm stretches in between. The
-//! real drivers live through the story in simulated time. Ten times a second, the test compares their reports with each
-//! other and with the table. [`checker::Property`] lists what must hold.
+//! Each seed generates a *story*: a sequence of faults, pauses, handoffs, failing work and restarts, with calm periods
+//! in between. Real electors and members of a group run through the story in simulated time. Ten times a second, the
+//! test compares their reports with each other and with the table. [`checker::Property`] lists what must hold.
 //!
 //! `REPORT_SEEDS=100..200 cargo test --test reports` chooses the seeds.
 
@@ -28,8 +29,9 @@ use crate::candidate::LeaderWork;
 use crate::election::Election;
 use crate::gauges::GaugeRecorder;
 use crate::group::Group;
+use crate::story::System;
 
-/// The seeds are dealt to this many tests, so that the tests run in parallel.
+/// The seeds are divided among this many tests, so that the tests run in parallel.
 const TESTS: u64 = 4;
 
 fn seeds() -> Range<u64> {
@@ -38,14 +40,19 @@ fn seeds() -> Range<u64> {
     first.parse().unwrap()..end.parse().unwrap()
 }
 
-/// Runs every fourth seed, and fails with the violated properties and the stories of all seeds that have failed.
-fn check_seeds(remainder: u64, run_story: impl AsyncFn(u64, GaugeRecorder) -> Result<(), String>) {
+/// Runs the story of every fourth seed, on the processes that `start` creates. `test_index` chooses the seeds. A
+/// failure shows the violated properties and the story of each seed that has failed.
+fn check_seeds<S: System>(test_index: u64, start: impl AsyncFn(u64, GaugeRecorder) -> S) {
     let mut failures = Vec::new();
-    for seed in seeds().filter(|seed| seed % TESTS == remainder) {
+    for seed in seeds().filter(|seed| seed % TESTS == test_index) {
         let recorder = GaugeRecorder::default();
         let _recording = metrics::set_default_local_recorder(&recorder);
 
-        if let Err(failure) = support::simulated(seed, |seed| run_story(seed, recorder.clone())) {
+        let result = support::simulated(seed, async |seed| {
+            let system = start(seed, recorder.clone()).await;
+            story::run(seed, system).await
+        });
+        if let Err(failure) = result {
             failures.push(format!("seed {seed} (REPORT_SEEDS={seed}..{}):\n{failure}", seed + 1));
         }
     }
@@ -54,24 +61,20 @@ fn check_seeds(remainder: u64, run_story: impl AsyncFn(u64, GaugeRecorder) -> Re
 
 #[test]
 fn electors_that_run_work_report_the_truth() {
-    check_seeds(0, async |seed, recorder| story::run(seed, Election::new(seed, recorder, LeaderWork::Run).await).await);
+    check_seeds(0, async |seed, recorder| Election::new(seed, recorder, LeaderWork::Run).await);
 }
 
 #[test]
 fn electors_with_callbacks_report_the_truth() {
-    check_seeds(1, async |seed, recorder| {
-        story::run(seed, Election::new(seed, recorder, LeaderWork::Callbacks).await).await
-    });
+    check_seeds(1, async |seed, recorder| Election::new(seed, recorder, LeaderWork::Callbacks).await);
 }
 
 #[test]
 fn electors_with_a_schedule_report_the_truth() {
-    check_seeds(2, async |seed, recorder| {
-        story::run(seed, Election::new(seed, recorder, LeaderWork::Schedule).await).await
-    });
+    check_seeds(2, async |seed, recorder| Election::new(seed, recorder, LeaderWork::Schedule).await);
 }
 
 #[test]
 fn members_of_a_group_report_the_truth() {
-    check_seeds(3, async |seed, recorder| story::run(seed, Group::new(recorder).await).await);
+    check_seeds(3, async |_seed, recorder| Group::new(recorder).await);
 }

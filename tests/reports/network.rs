@@ -11,10 +11,10 @@ pub(crate) enum Requests {
     All,
     Reads,
     Writes,
-    /// The requests for all records but that of the election: the schedule, jobs, history, fence, map and slots.
+    /// The requests for all records except the election's own: the schedule, jobs, history, fence, map and slots.
     SideRecords,
-    /// Every third request, at random.
-    Some,
+    /// A third of all requests, at random.
+    RandomThird,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,9 +26,10 @@ pub(crate) enum Network {
 impl Network {
     pub(crate) fn random_failure(rng: &mut Rng) -> Self {
         use Fault::{AccessDenied, ConnectError, LoseRequest, LoseResponse, ServerError, Throttle};
-        use Requests::{All, Reads, SideRecords, Some, Writes};
+        use Requests::{All, RandomThird, Reads, SideRecords, Writes};
 
-        let requests = rng.choice([All, All, Reads, Reads, Writes, Writes, Writes, SideRecords, Some]);
+        // Repeated entries are drawn more often.
+        let requests = rng.choice([All, All, Reads, Reads, Writes, Writes, Writes, SideRecords, RandomThird]);
         let fault = rng.choice([
             AccessDenied,
             AccessDenied,
@@ -42,7 +43,7 @@ impl Network {
         Self::Failing(requests.unwrap(), fault.unwrap())
     }
 
-    /// The fate of one request. A request without a fault takes 10 ms.
+    /// What happens to one request. A request without a fault takes 10 ms.
     pub(crate) fn fault_of(&self, call: &Call, rng: &mut Rng) -> Fault {
         let Self::Failing(requests, fault) = self else { return slow(5, 5) };
 
@@ -50,8 +51,8 @@ impl Network {
             Requests::All => true,
             Requests::Reads => !is_write(call),
             Requests::Writes => is_write(call),
-            Requests::SideRecords => key_of(call).contains('#'),
-            Requests::Some => rng.u32(0..3) == 0,
+            Requests::SideRecords => is_for_side_record(call),
+            Requests::RandomThird => rng.u32(0..3) == 0,
         };
         if is_affected { fault.clone() } else { slow(5, 5) }
     }
@@ -80,6 +81,11 @@ impl Network {
     pub(crate) fn denies_election_writes(&self) -> bool {
         matches!(self, Self::Failing(Requests::All | Requests::Writes, Fault::AccessDenied))
     }
+}
+
+/// The key of a side record has a suffix, such as `#terms`.
+pub(crate) fn is_for_side_record(call: &Call) -> bool {
+    key_of(call).contains('#')
 }
 
 pub(crate) fn is_write(call: &Call) -> bool {

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use crate::fixture::plain;
 use crate::gauges::{GaugeRecorder, Gauges};
-use crate::network::{Network, is_write};
-use crate::support::{key_of, sleep};
+use crate::network::{Network, is_for_side_record, is_write};
+use crate::support::sleep;
 
 pub(crate) struct Process {
-    /// The name in stories.
+    /// The name of the process in stories, such as `candidate-2`.
     pub(crate) name: String,
     pub(crate) locks: LockClient,
     pub(crate) gauges: Gauges,
@@ -22,18 +22,20 @@ pub(crate) struct Process {
     network_since: Instant,
     faults: Faults,
     seed: u64,
+    /// Whether the present network has denied a write of the election's record.
     was_write_denied: Arc<AtomicBool>,
 }
 
 impl Process {
-    /// Starts a process whose network works. Its owner name is its name, unless `settings` changes that.
+    /// Starts a process whose network works. The process's name is also its owner name, unless `settings` sets
+    /// another owner name.
     pub(crate) async fn start(
         engine: &Embedded,
         recorder: &GaugeRecorder,
         role: &str,
         settings: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
     ) -> Self {
-        // The clients that were built before this one must have reached the recorder.
+        // The count below must include all earlier clients, which reach the recorder with a short delay.
         sleep(1).await;
         let number = recorder.process_count();
         let seed = number as u64;
@@ -68,7 +70,7 @@ impl Process {
         let mut rng = fastrand::Rng::with_seed(self.seed);
         self.faults.set(move |call| {
             let fault = network.fault_of(call, &mut rng);
-            if fault == Fault::AccessDenied && is_write(call) && !key_of(call).contains('#') {
+            if fault == Fault::AccessDenied && is_write(call) && !is_for_side_record(call) {
                 was_write_denied.store(true, Ordering::Relaxed);
             }
             fault
@@ -80,7 +82,7 @@ impl Process {
         self.network_since.elapsed() >= time
     }
 
-    /// Whether all writes of the election's record are denied, and the process has been told so.
+    /// Whether all writes of the election's record are denied, and the process has received such a denial.
     pub(crate) fn knows_writes_are_denied(&self) -> bool {
         self.network.denies_election_writes() && self.was_write_denied.load(Ordering::Relaxed)
     }

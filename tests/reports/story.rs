@@ -1,31 +1,37 @@
-//! Makes up the story of a seed, and checks the reports while it unfolds.
+//! Generates the story of a seed, and checks the reports while the story runs.
+
+use std::time::Duration;
 
 use fastrand::Rng;
+use tokio::time::Instant;
 
 use crate::checker::{CHECK_INTERVAL, Checker};
 use crate::network::Network;
 use crate::process::Process;
+use crate::support::{millis, seconds};
 
-/// A story has this many rounds of trouble, each followed by a calm stretch.
+/// A story has this many rounds of random events, each followed by a recovery and a calm period.
 const ROUNDS: usize = 2;
-/// The seconds after the last repair within which all reports must have recovered.
-const RECOVERY_SECONDS: u64 = 35;
+/// All reports must have recovered within this time after the last fault.
+const RECOVERY_TIME: Duration = Duration::from_secs(35);
+const CALM_TIME: Duration = Duration::from_secs(6);
 
-/// Whether the processes have had the time to recover from the last trouble.
+/// Whether the processes have had the time to recover from the last event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Period {
     Unsettled,
     Calm,
 }
 
-/// The processes of a story, and their operator.
-pub(crate) trait Cast {
+/// The system under test: the processes of a story, and their operator.
+pub(crate) trait System {
     /// The processes that have not been shut down.
     fn processes(&mut self) -> Vec<&mut Process>;
 
-    /// Lets an operator or a process do something, and returns its description.
+    /// Lets the operator or a process take a random action, and returns a description of the action.
     async fn act(&mut self, rng: &mut Rng) -> String;
 
+    /// Compares the present reports of all processes with each other and with the table.
     async fn check(&mut self, checker: &mut Checker, period: Period);
 
     /// Shuts all processes down.
@@ -33,55 +39,77 @@ pub(crate) trait Cast {
 }
 
 /// Runs the story of `seed`. The error has the violated properties and the story.
-pub(crate) async fn run(seed: u64, mut cast: impl Cast) -> Result<(), String> {
-    let mut rng = Rng::with_seed(seed);
-    let mut checker = Checker::new();
-    check_for(3_000, &mut cast, &mut checker, Period::Unsettled).await;
+pub(crate) async fn run(seed: u64, system: impl System) -> Result<(), String> {
+    let mut story = Story { system, rng: Rng::with_seed(seed), checker: Checker::new() };
+    story.check_for(seconds(3), Period::Unsettled).await;
 
     for _ in 0..ROUNDS {
-        for _ in 0..rng.u32(2..=6) {
-            let event = if rng.u32(0..5) < 2 { break_network(&mut cast, &mut rng) } else { cast.act(&mut rng).await };
-            checker.tell(&event);
-
-            let longest_millis = rng.choice([500, 4_000, 15_000, 30_000]).unwrap();
-            check_for(rng.u64(longest_millis / 2..longest_millis), &mut cast, &mut checker, Period::Unsettled).await;
+        let events = story.rng.u32(2..=6);
+        for _ in 0..events {
+            story.run_random_event().await;
         }
 
-        for process in cast.processes() {
+        story.restore_networks();
+        story.check_for(RECOVERY_TIME, Period::Unsettled).await;
+        story.check_for(CALM_TIME, Period::Calm).await;
+    }
+
+    story.system.shut_down();
+    story.checker.note("all processes are shut down");
+    story.check_for(seconds(20), Period::Unsettled).await;
+    story.checker.result()
+}
+
+struct Story<S> {
+    system: S,
+    rng: Rng,
+    checker: Checker,
+}
+
+impl<S: System> Story<S> {
+    /// Causes a failure of the network or another event, and then checks the reports for a random time.
+    async fn run_random_event(&mut self) {
+        let description = match self.rng.u32(0..5) {
+            0..=1 => self.break_network(),
+            _ => self.system.act(&mut self.rng).await,
+        };
+        self.checker.note(&description);
+
+        let longest_millis = self.rng.choice([500, 4_000, 15_000, 30_000]).unwrap();
+        let time = millis(self.rng.u64(longest_millis / 2..longest_millis));
+        self.check_for(time, Period::Unsettled).await;
+    }
+
+    /// Gives one process or all processes a failing network, and returns a description of the failure.
+    fn break_network(&mut self) -> String {
+        let network = Network::random_failure(&mut self.rng);
+        let mut processes = self.system.processes();
+
+        let affects_all = self.rng.bool();
+        if affects_all {
+            for process in processes {
+                process.set_network(network.clone());
+            }
+            return format!("all networks: {network:?}");
+        }
+
+        let process = self.rng.choice(&mut processes).unwrap();
+        process.set_network(network.clone());
+        format!("network of {}: {network:?}", process.name)
+    }
+
+    fn restore_networks(&mut self) {
+        for process in self.system.processes() {
             process.set_network(Network::Working);
         }
-        checker.tell("all networks work");
-        check_for(RECOVERY_SECONDS * 1_000, &mut cast, &mut checker, Period::Unsettled).await;
-        check_for(6_000, &mut cast, &mut checker, Period::Calm).await;
+        self.checker.note("all networks work");
     }
 
-    cast.shut_down();
-    checker.tell("all processes are shut down");
-    check_for(20_000, &mut cast, &mut checker, Period::Unsettled).await;
-    checker.result()
-}
-
-/// Gives one process or all of them a failing network, and returns the description of that.
-fn break_network(cast: &mut impl Cast, rng: &mut Rng) -> String {
-    let network = Network::random_failure(rng);
-    let mut processes = cast.processes();
-
-    if rng.bool() {
-        for process in processes {
-            process.set_network(network.clone());
+    async fn check_for(&mut self, time: Duration, period: Period) {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.system.check(&mut self.checker, period).await;
         }
-        return format!("all networks: {network:?}");
-    }
-
-    let process = rng.choice(&mut processes).unwrap();
-    process.set_network(network.clone());
-    format!("network of {}: {network:?}", process.name)
-}
-
-async fn check_for(millis: u64, cast: &mut impl Cast, checker: &mut Checker, period: Period) {
-    let end = tokio::time::Instant::now() + crate::support::millis(millis);
-    while tokio::time::Instant::now() < end {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        cast.check(checker, period).await;
     }
 }

@@ -1,4 +1,4 @@
-//! What the table has for an election, and the checks of a status against that.
+//! The true state of an election in the table, and the checks that compare a status with that state.
 
 use dynamo_elector::{Role, Status};
 
@@ -9,23 +9,32 @@ use crate::story::Period;
 pub(crate) const ELECTION: &str = "billing";
 pub(crate) const JOB: &str = "invoices";
 
-/// What the table has.
+/// The state of the election in the table.
 #[derive(Default)]
 pub(crate) struct Truth {
     pub(crate) is_election_paused: bool,
     pub(crate) is_job_paused: bool,
     /// How often the operator has paused or resumed the election.
     pub(crate) instructions: u32,
-    /// The address and the fencing token in the record, unless it is released or its holder has stopped leading. They
-    /// are read once a second in calm stretches.
-    pub(crate) leader: Option<(String, u64)>,
+    /// The holder in the record, unless the record is released or the holder has stopped leading. The record is read
+    /// once per second in calm periods.
+    pub(crate) leader: Option<Leader>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Leader {
+    /// What the leader advertises, which is the name of its process.
+    pub(crate) address: String,
+    pub(crate) fencing_token: u64,
 }
 
 /// The checks of a status that apply to candidates and observers alike.
 pub(crate) fn check_follower(checker: &mut Checker, process: &Process, status: &Status, truth: &Truth, period: Period) {
     let name = &process.name;
-    let leader = status.leader.as_ref();
-    let leader = leader.map(|leader| (leader.advertised_text().unwrap().to_owned(), leader.fencing_token.unwrap()));
+    let leader = status.leader.as_ref().map(|leader| Leader {
+        address: leader.advertised_text().unwrap().to_owned(),
+        fencing_token: leader.fencing_token.unwrap(),
+    });
 
     checker
         .of(name, Property::FailingReadsAreReported)

@@ -42,7 +42,7 @@ impl ReadableValues {
     }
 }
 
-/// Where a process stands in its latest term.
+/// The phase of a process's latest term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum TermPhase {
     #[default]
@@ -62,6 +62,7 @@ pub(crate) struct Replay {
     last_end: Option<EndReason>,
     last_release: Option<ReleaseOutcome>,
     has_stopped: bool,
+    /// The first transition that had the wrong epoch, or was impossible in the phase before it.
     first_out_of_order: Option<Transition>,
 }
 
@@ -98,7 +99,7 @@ impl Replay {
                 self.leader_fencing_token = None;
                 (*epoch, phase_before == TermPhase::Released)
             }
-            other => panic!("a reader that keeps up got {other:?}"),
+            other => panic!("unexpected transition for a reader that does not lag: {other:?}"),
         };
 
         if !fits_phase || epoch != self.epoch + 1 {
@@ -117,6 +118,7 @@ impl Replay {
     }
 }
 
+/// What the two tasks of a [`Watcher`] have seen.
 struct Seen {
     at_last_wake: ReadableValues,
     /// How often the watcher was woken without a change since the last check.
