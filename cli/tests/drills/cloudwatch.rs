@@ -11,80 +11,109 @@ use crate::recording::{Recording, Scrape, is_counter, metric_of};
 use crate::site::NAME;
 use crate::stories::MINUTE;
 
-/// The alarms that fire at any time in these seconds, by the ends of their names.
-pub(crate) fn alarms(recording: &Recording, story: &Range<u32>) -> BTreeSet<String> {
-    let stack = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/cloudformation.yaml"));
-    let stack = YamlLoader::load_from_str(&stack.unwrap().replace("${Election}", NAME)).unwrap();
-    let of_type = |name: &'static str| {
-        let resources = stack[0]["Resources"].as_hash().unwrap().values();
-        resources.filter(move |it| it["Type"].as_str() == Some(name)).map(|it| &it["Properties"])
-    };
-    let log = log(recording, story.end);
+const TEMPLATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/cloudformation.yaml");
+
+/// A line that `--metrics emf` prints.
+struct LogLine {
+    /// The time in the recording, in seconds.
+    time: u32,
+    fields: Value,
+}
+
+/// The alarms that fire at any time during the story. Each is given by the part of its name after the election's name.
+pub(crate) fn fired_alarms(recording: &Recording, story: &Range<u32>) -> BTreeSet<String> {
+    let template = std::fs::read_to_string(TEMPLATE).unwrap().replace("${Election}", NAME);
+    let stack = YamlLoader::load_from_str(&template).unwrap().remove(0);
+    let filters = properties_of(&stack, "AWS::Logs::MetricFilter");
+    let log = emf_log(recording, story.end);
 
     let mut fired = BTreeSet::new();
-    for alarm in of_type("AWS::CloudWatch::Alarm") {
-        let feeds_it = |filter: &&Yaml| filter["MetricTransformations"][0]["MetricName"] == alarm["MetricName"];
-        let pattern = of_type("AWS::Logs::MetricFilter").find(feeds_it).unwrap()["FilterPattern"].as_str().unwrap();
-        let pattern = pattern.trim_matches(['{', '}', ' ']);
-        let counted: Vec<u32> = log.iter().filter(|(_, line)| matches(pattern, line)).map(|(time, _)| *time).collect();
-        if fires(alarm, &counted, story) {
-            fired.insert(alarm["AlarmName"].as_str().unwrap().split_once(&format!("{NAME}-")).unwrap().1.to_owned());
+    for alarm in properties_of(&stack, "AWS::CloudWatch::Alarm") {
+        let filter =
+            filters.iter().find(|filter| filter["MetricTransformations"][0]["MetricName"] == alarm["MetricName"]);
+        let pattern = filter.unwrap()["FilterPattern"].as_str().unwrap().trim_matches(['{', '}', ' ']);
+        let matching_lines = log.iter().filter(|line| matches(pattern, &line.fields));
+        let match_times: Vec<u32> = matching_lines.map(|line| line.time).collect();
+
+        if fires(alarm, &match_times, story) {
+            let (_, short_name) = alarm["AlarmName"].as_str().unwrap().split_once(&format!("{NAME}-")).unwrap();
+            fired.insert(short_name.to_owned());
         }
     }
     fired
 }
 
-/// Whether an alarm fires whose filter has counted lines at these times.
-fn fires(alarm: &Yaml, counted: &[u32], story: &Range<u32>) -> bool {
+/// The properties of each resource of this type.
+fn properties_of<'a>(stack: &'a Yaml, resource_type: &str) -> Vec<&'a Yaml> {
+    let resources = stack["Resources"].as_hash().unwrap().values();
+    let of_type = resources.filter(|resource| resource["Type"].as_str() == Some(resource_type));
+    of_type.map(|resource| &resource["Properties"]).collect()
+}
+
+/// Whether an alarm fires during the story, if its metric filter has matched lines at these times.
+fn fires(alarm: &Yaml, match_times: &[u32], story: &Range<u32>) -> bool {
     let number = |name: &str| u32::try_from(alarm[name].as_i64().unwrap()).unwrap();
-    let breaches_with_lines = match (alarm["ComparisonOperator"].as_str().unwrap(), number("Threshold")) {
+    let matches_are_bad = match (alarm["ComparisonOperator"].as_str().unwrap(), number("Threshold")) {
         ("GreaterThanThreshold", 0) => true,
         ("LessThanThreshold", 1) => false,
         other => panic!("unknown comparison: {other:?}"),
     };
-    let missing_data = if breaches_with_lines { "notBreaching" } else { "breaching" };
+    // A period without a match has no data, and the alarm must treat that period like a count of 0.
+    let missing_data = if matches_are_bad { "notBreaching" } else { "breaching" };
     assert_eq!(alarm["TreatMissingData"].as_str(), Some(missing_data));
 
     let period = number("Period");
-    let breaches =
-        |start: u32| counted.iter().any(|time| (start..start + period).contains(time)) == breaches_with_lines;
-    let periods: Vec<bool> = (story.start..story.end - period).step_by(period as usize).map(breaches).collect();
-    periods.windows(number("EvaluationPeriods") as usize).any(|periods| !periods.contains(&false))
+    let mut breaches = Vec::new();
+    for start in (story.start..story.end - period).step_by(period as usize) {
+        let has_match = match_times.iter().any(|time| (start..start + period).contains(time));
+        breaches.push(has_match == matches_are_bad);
+    }
+    breaches.windows(number("EvaluationPeriods") as usize).any(|window| window.iter().all(|is_breach| *is_breach))
 }
 
-/// The lines of `--metrics emf`, with their times. A process prints its metrics after each full minute of its life.
-fn log(recording: &Recording, end: u32) -> Vec<(u32, Value)> {
+/// The lines of all replicas until `end`. A process prints its metrics after each full minute of its life.
+fn emf_log(recording: &Recording, end: u32) -> Vec<LogLine> {
     let mut log = Vec::new();
     for owner in recording.owners() {
         let mut age = 0;
-        let mut printed = Scrape::new();
+        let mut previous = Scrape::new();
         for time in 0..end {
             if !recording.has_process(owner, time) {
                 age = 0;
-                printed.clear();
+                previous.clear();
                 continue;
             }
 
             age += 1;
             if age % MINUTE == 0 {
-                let scrape = recording.samples(owner, std::iter::once(time)).remove(0).unwrap();
-                log.extend(lines(&scrape, &printed).map(|line| (time, line)));
-                printed = scrape;
+                let scrape = recording.sample(owner, time).unwrap();
+                log.extend(emf_lines(&scrape, &previous).into_iter().map(|fields| LogLine { time, fields }));
+                previous = scrape;
             }
         }
     }
     log
 }
 
-/// One line for each set of labels, with its gauges and the increases of its counters.
-fn lines(scrape: &Scrape, printed: &Scrape) -> impl Iterator<Item = Value> + use<> {
-    let mut lines: BTreeMap<String, Value> = BTreeMap::new();
+/// One line for each set of labels, with its gauges and with the increases of its counters since the `previous` scrape.
+fn emf_lines(scrape: &Scrape, previous: &Scrape) -> Vec<Value> {
+    let mut lines_by_labels: BTreeMap<&str, Value> = BTreeMap::new();
     for (series, value) in scrape {
-        let labels = series[metric_of(series).len()..].trim_matches(['{', '}']);
-        let fields = labels.split(',').filter_map(|label| label.split_once('='));
-        let new_line = || fields.map(|(name, value)| (name, value.trim_matches('"'))).collect();
-        let before = printed.get(series).filter(|before| is_counter(series) && *before <= value).unwrap_or(&0.0);
-        lines.entry(labels.to_owned()).or_insert_with(new_line)[metric_of(series)] = json!(value - before);
+        let metric = metric_of(series);
+        let labels = series[metric.len()..].trim_matches(['{', '}']);
+        let line = lines_by_labels.entry(labels).or_insert_with(|| labels_as_fields(labels));
+
+        // A counter that has fallen belongs to a new process, so its whole value is the increase.
+        line[metric] = match previous.get(series) {
+            Some(before) if is_counter(series) && before <= value => json!(value - before),
+            _ => json!(value),
+        };
     }
-    lines.into_values()
+    lines_by_labels.into_values().collect()
+}
+
+/// Turns `a="1",b="2"` into a JSON object.
+fn labels_as_fields(labels: &str) -> Value {
+    let pairs = labels.split(',').filter_map(|label| label.split_once('='));
+    pairs.map(|(name, value)| (name, value.trim_matches('"'))).collect()
 }

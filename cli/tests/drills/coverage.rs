@@ -5,14 +5,15 @@ use crate::operator::{anchor_of, code_spans, commands_in, runbook};
 #[test]
 fn each_section_with_commands_has_a_drill_that_runs_them_all() {
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/drills")).unwrap();
-    let drills: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+    let sources: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
 
     let mut commands = 0;
     for section in runbook().split("\n##").filter(|section| !commands_in(section).is_empty()) {
         let anchor = anchor_of(section);
-        assert!(drills.contains(&format!(".has_run_all({anchor:?})")), "no drill runs the commands of {anchor}");
+        assert!(sources.contains(&format!(".assert_ran_all({anchor:?})")), "no drill runs the commands of {anchor}");
         commands += commands_in(section).len();
     }
+
     println!("the runbook has {commands} commands");
     assert!(commands > 50, "only {commands} commands were found");
 }

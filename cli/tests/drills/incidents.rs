@@ -1,11 +1,13 @@
 //! Whole incidents and ordinary days, and what the shipped alerts, dashboard and alarms make of each.
 //!
-//! A page means that work stands still, and that nobody meant it. `stories.rs` says what happens in each row.
+//! A page means that work stands still, although no operator has paused it. `stories.rs` says what happens in each row.
 
 use std::sync::{Condvar, Mutex};
 
+use crate::cloudwatch::fired_alarms;
 use crate::replay::Verdict::{self, NoPage, Pages, Quiet, Warns};
-use crate::replay::{assert_verdict, first_alerts};
+use crate::replay::{assert_verdict, recommended_alerts};
+use crate::site::REPLICAS;
 use crate::stories::Kind::{self, Crontab, Election, Shards, Sidecar};
 use crate::stories::{self, MINUTE, Service};
 
@@ -18,18 +20,28 @@ const REFUSED: Verdict = Warns("LeaderElectionRefused");
 const PAUSED_FOR_LONG: Verdict = Warns("LeaderElectionPausedForLong");
 
 const LEADERS_ARE_GONE: Verdict =
-    Pages(NO_LEADER, "billing has no lasting leader. Its processes restart, or are gone.");
-const WORK_FAILS: Verdict = Pages(NO_LEADER, "billing has no lasting leader. Its work fails.");
-const WORK_FAILS_AND_EXITS: Verdict =
-    Pages(NO_LEADER, "billing has no lasting leader. Its work fails. Its processes restart, or are gone.");
-const CHECK_FAILS: Verdict =
-    Pages(NO_LEADER, "billing has no lasting leader. A candidate is paused, or its --check fails. Its work fails.");
-const TABLE_FAILS: Verdict = Pages(NO_LEADER, "billing has no lasting leader. Requests fail: unavailable.");
-const JOB_FAILS: Verdict = Pages("ScheduledJobKeepsFailing", "invoices of billing fails in one run after another.");
-const MEMBERS_ARE_GONE: Verdict =
-    Pages(NOT_RUNNING, "No process keeps a shard of billing running. Its processes restart, or are gone.");
-const SHARDS_FAIL: Verdict = Pages(NOT_RUNNING, "No process keeps a shard of billing running. Its work fails.");
-const MAP_FAILS: Verdict = Pages(NOT_RUNNING, "No process keeps a shard of billing running. Requests fail.");
+    Pages { alert: NO_LEADER, summary: "billing has no lasting leader. Its processes restart, or are gone." };
+const WORK_FAILS: Verdict = Pages { alert: NO_LEADER, summary: "billing has no lasting leader. Its work fails." };
+const WORK_FAILS_AND_EXITS: Verdict = Pages {
+    alert: NO_LEADER,
+    summary: "billing has no lasting leader. Its work fails. Its processes restart, or are gone.",
+};
+const CHECK_FAILS: Verdict = Pages {
+    alert: NO_LEADER,
+    summary: "billing has no lasting leader. A candidate is paused, or its --check fails. Its work fails.",
+};
+const TABLE_FAILS: Verdict =
+    Pages { alert: NO_LEADER, summary: "billing has no lasting leader. Requests fail: unavailable." };
+const JOB_FAILS: Verdict =
+    Pages { alert: "ScheduledJobKeepsFailing", summary: "invoices of billing fails in one run after another." };
+const MEMBERS_ARE_GONE: Verdict = Pages {
+    alert: NOT_RUNNING,
+    summary: "No process keeps a shard of billing running. Its processes restart, or are gone.",
+};
+const SHARDS_FAIL: Verdict =
+    Pages { alert: NOT_RUNNING, summary: "No process keeps a shard of billing running. Its work fails." };
+const MAP_FAILS: Verdict =
+    Pages { alert: NOT_RUNNING, summary: "No process keeps a shard of billing running. Requests fail." };
 
 macro_rules! table {
     ($($test:ident: $replicas:literal $kind:ident, $story:ident => $verdict:expr, $alarms:expr;)+) => {$(
@@ -40,7 +52,8 @@ macro_rules! table {
     )+};
 }
 
-// The name of the test: the replicas, their story => what Prometheus does, and the alarms that fire in CloudWatch.
+// Each row is a test. Its columns are the test's name, the number and kind of the replicas, and their story. After the
+// arrow follow the verdict of Prometheus, and the alarms that fire in CloudWatch.
 table! {
     election_crash_at_once:     2 Election, processes_crash_at_once                => LEADERS_ARE_GONE,     ["no-leader"];
     election_crash_after_20_s:  2 Election, processes_crash_after_20_s_of_work     => LEADERS_ARE_GONE,     ["no-leader"];
@@ -101,56 +114,62 @@ table! {
 }
 
 /// How many rows are being judged.
-static RUNNING: Mutex<usize> = Mutex::new(0);
+static RUNNING_ROWS: Mutex<usize> = Mutex::new(0);
 static ROW_ENDED: Condvar = Condvar::new();
-/// Unlike other drills, a row hardly waits. With more at a time, replicas lose their leases on a slow machine.
-const MOST_RUNNING: usize = 6;
+/// Unlike other drills, a row hardly waits. If more rows run concurrently, replicas lose their leases on a slow
+/// machine.
+const MAX_RUNNING_ROWS: usize = 6;
 
-/// The right of a row to run.
-struct Turn;
+/// The permit that a row holds while it runs.
+struct Permit;
 
-impl Turn {
-    fn wait() -> Self {
-        *ROW_ENDED.wait_while(RUNNING.lock().unwrap(), |running| *running >= MOST_RUNNING).unwrap() += 1;
+impl Permit {
+    fn acquire() -> Self {
+        let running = RUNNING_ROWS.lock().unwrap();
+        let mut running = ROW_ENDED.wait_while(running, |running| *running >= MAX_RUNNING_ROWS).unwrap();
+        *running += 1;
         Self
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
-        *RUNNING.lock().unwrap() -= 1;
+        *RUNNING_ROWS.lock().unwrap() -= 1;
         ROW_ENDED.notify_one();
     }
 }
 
+/// Records a healthy service, its story and its recovery, and checks what Prometheus and CloudWatch make of them.
 fn judge(row: &str, kind: Kind, replicas: usize, story: fn(&mut Service), verdict: Verdict, alarms: &[&str]) {
-    let _turn = Turn::wait();
+    let _permit = Permit::acquire();
     let mut service = Service::new(kind);
-    for owner in ["web-1", "web-2"].into_iter().take(replicas) {
-        service.start(owner, "");
+    for owner in &REPLICAS[..replicas] {
+        service.start(owner);
     }
-    service.work(3 * MINUTE);
-    let sound = 0..service.now();
-    // Only after ten minutes has a service had a standby.
-    service.hold(if matches!(verdict, Pages(..)) { 2 * MINUTE } else { 8 * MINUTE });
+    service.work_for(3 * MINUTE);
+    let healthy_seconds = 0..service.now();
+    // The rules warn of a lost standby only if the service has had one for ten minutes. A page needs no such history.
+    let further_healthy_time = if matches!(verdict, Pages { .. }) { 2 * MINUTE } else { 8 * MINUTE };
+    service.record_for(further_healthy_time);
 
-    let start = service.now();
+    let story_start = service.now();
     story(&mut service);
-    let seconds = start..service.now();
+    let story_seconds = story_start..service.now();
 
-    // A page must end when sound replicas are back.
+    // A page must end when healthy replicas are back.
     service.kill_all();
-    service.relive(&sound, &["web-1", "web-2"]);
+    service.replay(&healthy_seconds, &REPLICAS);
 
-    assert_verdict(row, &service, &seconds, verdict);
-    assert_eq!(Vec::from_iter(crate::cloudwatch::alarms(&service, &seconds)), alarms);
+    assert_verdict(row, &service, &story_seconds, verdict);
+    assert_eq!(Vec::from_iter(fired_alarms(&service, &story_seconds)), alarms);
 }
 
 #[test]
 fn alerts_that_the_manual_recommends_first_are_those_that_page() {
-    let first = first_alerts();
+    let recommended = recommended_alerts();
+
     for verdict in [LEADERS_ARE_GONE, JOB_FAILS, MEMBERS_ARE_GONE] {
-        let Pages(alert, _) = verdict else { panic!("{verdict:?}") };
-        assert!(first.iter().any(|name| name == alert), "{alert} is not among {first:?}");
+        let Pages { alert, .. } = verdict else { panic!("{verdict:?} is no page") };
+        assert!(recommended.iter().any(|name| name == alert), "{alert} is not among {recommended:?}");
     }
 }

@@ -3,43 +3,51 @@
 use crate::operator::{Operator, run};
 use crate::site::{Site, eventually};
 
-/// The first run of `invoices` hangs, and later ones work.
-fn with_hanging_run(overlap: &str) -> Site {
+/// The first run of this job hangs, and later runs append to the journal.
+const INVOICES: &str = r#"
+[ -e began ] || { echo > began; exec sleep 600; }
+echo "$(date +%s%N) $ELECTION_FENCING_TOKEN job" >> journal
+"#;
+
+fn site_with_hanging_run(overlap: &str) -> Site {
     let site = Site::unmonitored();
     site.aws.write("crontab", &format!("#: name=invoices overlap={overlap}\n@every 2s sh invoices\n"));
-    let job = r#"[ -e began ] || { echo > began; exec sleep 600; }
-        echo "$(date +%s%N) $ELECTION_FENCING_TOKEN job" >> journal"#;
-    site.aws.write("invoices", job);
-    let site = site.with("cron billing crontab --drain 1h");
+    site.aws.write("invoices", INVOICES);
+
+    let site = site.with_replicas("dynamo-elector cron billing crontab --drain 1h");
     site.aws.table.wait_for_line("began", "");
     site
 }
 
 #[test]
 fn run_that_delays_the_next_one_and_a_handoff() {
-    let site = with_hanging_run("queue");
-    let operator = Operator::at("scheduledjoblate", &site, "web-1");
-    operator.sees(&site, "list", "running");
-    operator.has_run_all("scheduledjoblate");
+    let site = site_with_hanging_run("queue");
 
-    let asked = run(&site, "dynamo-elector hand-off billing --wait 8s").ends_with(2);
-    assert!(asked.stdout.contains("has not stopped yet"), "{asked:?}");
-    let operator = Operator::at("leaderelectiondrainingforlong", &site, "web-1").knowing("JOB", "invoices");
-    operator.sees(&site, "list", "running");
+    let operator = Operator::at("scheduledjoblate", &site, "web-1");
+    operator.run_until(&site, "list", "running");
+    operator.assert_ran_all("scheduledjoblate");
+
+    let handoff = run(&site, "dynamo-elector hand-off billing --wait 8s").ends_with(2);
+    assert!(handoff.stdout.contains("has not stopped yet"), "{handoff:?}");
+
+    let operator = Operator::at("leaderelectiondrainingforlong", &site, "web-1").with("JOB", "invoices");
+    operator.run_until(&site, "list", "running");
     operator.run(&site, "cancel").ok();
-    site.works("journal");
-    operator.has_run_all("leaderelectiondrainingforlong");
+    site.wait_for_work();
+    operator.assert_ran_all("leaderelectiondrainingforlong");
 }
 
 #[test]
 fn run_that_makes_its_job_skip_others() {
-    let site = with_hanging_run("skip");
-    let operator = Operator::at("scheduledjobbehind", &site, "web-1").knowing("JOB", "invoices");
+    let site = site_with_hanging_run("skip");
+
+    let operator = Operator::at("scheduledjobbehind", &site, "web-1").with("JOB", "invoices");
     eventually("a job that is behind", || {
         let list = operator.run(&site, "list");
         if list.code == 1 { Ok(()) } else { Err(list) }
     });
+
     operator.run(&site, "cancel").ok();
-    site.works("journal");
-    operator.has_run_all("scheduledjobbehind");
+    site.wait_for_work();
+    operator.assert_ran_all("scheduledjobbehind");
 }

@@ -1,10 +1,10 @@
-//! Incidents with real processes. Each drill runs the commands that `docs/runbook.md` prints for its incident, and many wait
-//! for the alert first. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI: `.ci/run` runs them.
+//! Incidents with real processes. Each drill runs the commands that `docs/runbook.md` prints for its incident, and many
+//! drills wait for the alert first. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI. `.ci/run` runs them.
 //!
 //! `incidents.rs` judges the alerts and the dashboard by whole incidents, and needs only Python and `promtool` 2 and 3.
 //!
-//! They mostly wait, so run many at a time: `cargo test --test drills -- --test-threads 16`. With more, replicas lose
-//! their leases on a slow machine. With `--nocapture` the drills print what the operator sees.
+//! The drills mostly wait, so run many concurrently: `cargo test --test drills -- --test-threads 16`. With more
+//! threads, replicas lose their leases on a slow machine. With `--nocapture` the drills print what the operator sees.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 

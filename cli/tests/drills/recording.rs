@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use dynamo_elector_rig::cli::Server;
-
 use crate::site::Site;
 
 pub(crate) const LEADS: &str = "leader_election_master_status";
@@ -18,15 +16,15 @@ pub(crate) const NEXT_RUN: &str = "scheduled_job_next_run_timestamp_seconds";
 
 /// The value of each series of one process. A series is written as in `/metrics`: `name{label="value"}`.
 pub(crate) type Scrape = BTreeMap<String, f64>;
-/// By the owner of the process.
+/// The scrape of each running process, by the process's owner.
 type Scrapes = BTreeMap<&'static str, Scrape>;
 
-/// A time in which the processes report the same values.
+/// A period of the stretched time in which the processes report the same values.
 #[derive(Clone)]
 struct Span {
     seconds: Range<u32>,
     scrapes: Scrapes,
-    /// The real time of the scrapes, in seconds since 1970.
+    /// The real time at which the processes were scraped, in seconds since 1970.
     wall_clock: f64,
 }
 
@@ -35,9 +33,10 @@ pub(crate) struct Recording {
     /// The replicas that have been started, and may have ended since.
     owners: Vec<&'static str>,
     spans: Vec<Span>,
-    /// What [`repeat`](Self::repeat) has added to the rising series of processes that are still running.
+    /// What [`repeat_for`](Self::repeat_for) has added to the counters and fencing tokens of running processes.
     added: Scrapes,
-    /// Whether the story lets requests fail. If not, a request that times out on a busy host is left out.
+    /// Whether the story lets requests fail. If not, scrapes omit failed requests, because a request may time out on
+    /// a busy host.
     pub(crate) has_faults: bool,
 }
 
@@ -49,11 +48,18 @@ pub(crate) fn is_counter(series: &str) -> bool {
     ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| metric_of(series).ends_with(suffix))
 }
 
-/// The sum of the series of a metric. `selector` is its name, and may continue with a blank and the text of a label.
+/// The sum of the series that `selector` selects. A selector is the name of a metric, optionally followed by a space
+/// and a text that the series' labels must contain.
 fn sum(scrape: &Scrape, selector: &str) -> f64 {
     let (metric, label) = selector.split_once(' ').unwrap_or((selector, ""));
     let selected = scrape.iter().filter(|(series, _)| metric_of(series) == metric && series.contains(label));
     selected.map(|(_, value)| value).sum()
+}
+
+/// The series and the value in a line of `/metrics`.
+fn parse_sample(line: &str) -> Option<(String, f64)> {
+    let (series, value) = line.rsplit_once(' ')?;
+    Some((series.to_owned(), value.parse().ok()?))
 }
 
 impl Recording {
@@ -89,18 +95,16 @@ impl Recording {
         self.site.process(owner).0.try_wait().unwrap().is_none()
     }
 
-    /// `None` if the process does not respond.
+    /// The current metrics of a replica, or `None` if its process does not respond.
     fn scrape(&mut self, owner: &str) -> Option<Scrape> {
         // The port of a process that has ended may belong to another drill.
         if !self.is_running(owner) {
             return None;
         }
-        let response = Server::Tcp(self.site.address(owner).into()).send("GET /metrics", "").ok()?;
-        let samples = response.body.lines().filter(|line| !line.starts_with('#'));
-        let samples = samples.filter_map(|line| line.rsplit_once(' '));
-        let mut scrape: Scrape =
-            samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect();
 
+        let response = self.site.server(owner).send("GET /metrics", "").ok()?;
+        let samples = response.body.lines().filter(|line| !line.starts_with('#'));
+        let mut scrape: Scrape = samples.filter_map(parse_sample).collect();
         if !self.has_faults {
             scrape.retain(|series, _| !series.contains("unavailable") && metric_of(series) != MAP_ERRORS);
         }
@@ -108,7 +112,13 @@ impl Recording {
     }
 
     fn scrape_all(&mut self) -> Scrapes {
-        self.owners.clone().into_iter().filter_map(|owner| Some((owner, self.scrape(owner)?))).collect()
+        let mut scrapes = Scrapes::new();
+        for owner in self.owners.clone() {
+            if let Some(scrape) = self.scrape(owner) {
+                scrapes.insert(owner, scrape);
+            }
+        }
+        scrapes
     }
 
     /// The real value of a metric in one process, and 0 if the process does not respond. See [`sum`] for the selector.
@@ -116,12 +126,12 @@ impl Recording {
         self.scrape(owner).map_or(0.0, |scrape| sum(&scrape, selector))
     }
 
-    /// The same for all processes together.
+    /// The real value of a metric, summed over all processes.
     pub(crate) fn total(&mut self, selector: &str) -> f64 {
         self.scrape_all().values().map(|scrape| sum(scrape, selector)).sum()
     }
 
-    /// Waits in real time, while the stretched time stands still.
+    /// Waits in real time for a condition of the live processes, while the stretched time stands still.
     #[track_caller]
     pub(crate) fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
@@ -133,32 +143,32 @@ impl Recording {
 
     /// Waits until a counter has risen in any process.
     #[track_caller]
-    pub(crate) fn wait_for_more(&mut self, selector: &str) {
+    pub(crate) fn wait_for_increase(&mut self, selector: &str) {
         let before = self.total(selector);
-        self.wait_until(selector, |recording| recording.total(selector) > before);
+        self.wait_until(selector, |live| live.total(selector) > before);
     }
 
-    /// What the processes report now stays the same for so many seconds.
-    pub(crate) fn hold(&mut self, seconds: u32) {
+    /// Scrapes the processes once, and records those values for so many seconds.
+    pub(crate) fn record_for(&mut self, seconds: u32) {
         let wall_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
         let mut scrapes = self.scrape_all();
         add(&mut scrapes, &self.added, 1.0);
         self.spans.push(Span { seconds: self.now()..self.now() + seconds, scrapes, wall_clock });
     }
 
-    /// Like [`total`](Self::total), for the time that was recorded last.
+    /// Like [`total`](Self::total), but of the span that was recorded last.
     pub(crate) fn recorded_total(&self, selector: &str) -> f64 {
         self.spans.last().unwrap().scrapes.values().map(|scrape| sum(scrape, selector)).sum()
     }
 
-    /// Forgets the latest [`hold`](Self::hold).
-    pub(crate) fn undo_hold(&mut self) {
+    /// Undoes the latest [`record_for`](Self::record_for).
+    pub(crate) fn forget_last_span(&mut self) {
         self.spans.pop();
     }
 
     /// Records `cycle` once, and repeats it until so many seconds are over. Counters and fencing tokens rise in each
-    /// repetition as they did in the real one. No process may start or end in the cycle.
-    pub(crate) fn repeat(&mut self, seconds: u32, cycle: impl FnOnce(&mut Self)) {
+    /// repetition as they did in the real cycle. No process may start or end in the cycle.
+    pub(crate) fn repeat_for(&mut self, seconds: u32, cycle: impl FnOnce(&mut Self)) {
         let end = self.now() + seconds;
         let first_span = self.spans.len();
         let before = self.scrape_all();
@@ -177,17 +187,19 @@ impl Recording {
                 self.append(span.clone());
             }
             for (owner, scrape) in &rise {
+                let added = self.added.entry(owner).or_default();
                 for (series, value) in scrape {
-                    *self.added.entry(owner).or_default().entry(series.clone()).or_default() += value;
+                    *added.entry(series.clone()).or_default() += value;
                 }
             }
         }
     }
 
-    /// Lets these replicas live through the `earlier` seconds again, as new processes with higher fencing tokens.
-    pub(crate) fn relive(&mut self, earlier: &Range<u32>, owners: &[&'static str]) {
+    /// Records the `earlier` seconds of these replicas again, as new processes with higher fencing tokens. Replicas
+    /// that are really running report their current values meanwhile.
+    pub(crate) fn replay(&mut self, earlier: &Range<u32>, owners: &[&'static str]) {
         let token_rise = f64::from(self.now());
-        let others = self.scrape_all();
+        let running = self.scrape_all();
         let spans: Vec<Span> =
             self.spans.iter().filter(|span| earlier.contains(&span.seconds.start)).cloned().collect();
 
@@ -198,14 +210,15 @@ impl Recording {
                     *value += token_rise;
                 }
             }
-            span.scrapes.extend(others.clone());
+            span.scrapes.extend(running.clone());
             self.append(span);
         }
     }
 
-    /// Appends a span with its length, whatever its times were.
+    /// Moves a span to the end of the recording. The span keeps its length.
     fn append(&mut self, mut span: Span) {
-        span.seconds = self.now()..self.now() + (span.seconds.end - span.seconds.start);
+        let length = span.seconds.end - span.seconds.start;
+        span.seconds = self.now()..self.now() + length;
         self.spans.push(span);
     }
 
@@ -217,7 +230,12 @@ impl Recording {
         self.span_at(time).scrapes.contains_key(owner)
     }
 
-    /// What a replica reports at each of these times, which must ascend. `None` while it has no process.
+    /// What a replica reports at this time, or `None` while the replica has no process.
+    pub(crate) fn sample(&self, owner: &str, time: u32) -> Option<Scrape> {
+        self.samples(owner, std::iter::once(time)).remove(0)
+    }
+
+    /// The [`sample`](Self::sample) for each of these times, which must ascend.
     pub(crate) fn samples(&self, owner: &str, times: impl Iterator<Item = u32>) -> Vec<Option<Scrape>> {
         let mut due_times = Scrape::new();
         let mut samples = Vec::new();
@@ -233,11 +251,12 @@ impl Recording {
     }
 }
 
-/// Moves the due times of jobs by `shift` into the stretched time. A leader keeps them as far ahead as they really were.
-/// Any other process keeps the ones that it has reported last, which are in `latest`.
+/// Moves the due times of jobs by `shift` into the stretched time. A leader's due times stay as far ahead as they
+/// really were. Any other process repeats the due times that it has reported last, which are in `latest`.
 fn stretch_due_times(scrape: &mut Scrape, shift: f64, latest: &mut Scrape) {
     let leads = sum(scrape, LEADS) > 0.0;
-    for (series, value) in scrape.iter_mut().filter(|(series, value)| metric_of(series) == NEXT_RUN && **value > 0.0) {
+    let due_times = scrape.iter_mut().filter(|(series, value)| metric_of(series) == NEXT_RUN && **value > 0.0);
+    for (series, value) in due_times {
         if leads || !latest.contains_key(series) {
             latest.insert(series.clone(), (*value + shift).round());
         }
@@ -245,7 +264,7 @@ fn stretch_due_times(scrape: &mut Scrape, shift: f64, latest: &mut Scrape) {
     }
 }
 
-/// Adds `factor` times the value of `other` to each series that both have.
+/// Adds `factor` times the value in `other` to each series that is in both `scrapes` and `other`.
 fn add(scrapes: &mut Scrapes, other: &Scrapes, factor: f64) {
     for (owner, scrape) in scrapes {
         let Some(other) = other.get(owner) else { continue };

@@ -1,78 +1,89 @@
 //! The record of an election is held by a dead process, damaged, or has lost its fencing token.
 
 use crate::operator::{Operator, run};
-use crate::site::{NAME, RUN, Site, eventually};
+use crate::site::{NAME, RUN_WORKER, Site, eventually};
+
+const RUN_WITH_FENCE_RECORD: &str = "dynamo-elector run billing --fence-record -- sh worker";
 
 /// The record of another lock client.
-const FOREIGN: [(&str, &str); 4] =
+const FOREIGN_RECORD: [(&str, &str); 4] =
     [("key", NAME), ("ownerName", "legacy"), ("leaseDuration", "5h"), ("recordVersionNumber", "v")];
 
-/// A replica that has found this item in place of its record.
-fn with_item(item: &[(&str, &str)]) -> Site {
+/// A site whose only replica finds this item in place of its record.
+fn site_with_item(item: &[(&str, &str)]) -> Site {
     let mut site = Site::unmonitored();
     site.put(item);
-    site.start("web-1", RUN);
+    site.start("web-1", RUN_WORKER);
     site
 }
 
-fn works_above(site: &Site, token: u64) {
+#[track_caller]
+fn wait_for_work_with_token_above(site: &Site, fencing_token: u64) {
     eventually("a higher fencing token", || {
         let latest = site.aws.table.effects().pop().map(|effect| effect.token);
-        if latest > Some(token) { Ok(()) } else { Err(latest) }
+        if latest > Some(fencing_token) { Ok(()) } else { Err(latest) }
     });
-    site.works("journal");
+    site.wait_for_work();
 }
 
 #[test]
 fn dead_holder_with_a_lease_of_hours() {
     let mut site = Site::unmonitored();
     site.start("web-1", "dynamo-elector run billing --lease 5h -- sh worker");
-    site.works("journal");
+    site.wait_for_work();
     site.crash("web-1");
-    site.start("web-2", RUN);
+    site.start("web-2", RUN_WORKER);
 
-    let operator =
-        Operator::at("leaderelectionnoleader", &site, "web-2").knowing("TOKEN", "1").knowing("OWNER", "legacy");
-    operator.sees(&site, "readyz", r#""is_ready":true"#);
-    operator.confirms(&site, "--fencing-token").ok();
-    works_above(&site, 1);
+    let operator = Operator::at("leaderelectionnoleader", &site, "web-2").with("TOKEN", "1").with("OWNER", "legacy");
+    operator.run_until(&site, "readyz", r#""is_ready":true"#);
+    operator.run_and_confirm(&site, "--fencing-token").ok();
+    wait_for_work_with_token_above(&site, 1);
 
-    // Candidates that share a record with another lock client need a fence record.
+    // On a second site, the dead holder is another lock client. Candidates that share its record need a fence record.
     let mut site = Site::unmonitored();
-    site.put(&FOREIGN);
-    site.start("web-1", "dynamo-elector run billing --fence-record -- sh worker");
-    operator.confirms(&site, "--holder").ok();
-    site.works("journal");
-    operator.has_run_all("leaderelectionnoleader");
+    site.put(&FOREIGN_RECORD);
+    site.start("web-1", RUN_WITH_FENCE_RECORD);
+
+    operator.run_and_confirm(&site, "--holder").ok();
+    site.wait_for_work();
+    operator.assert_ran_all("leaderelectionnoleader");
 }
 
 #[test]
 fn unusable_record() {
-    let site = with_item(&[("key", NAME), ("ownerName", "web-0"), ("fencingToken", "lost")]);
-    let operator = Operator::at("leaderelectionrecordunusable", &site, "web-1").knowing("LARGEST", "41");
-    operator.confirms(&site, "repair").ok();
-    works_above(&site, 41);
+    let site = site_with_item(&[("key", NAME), ("ownerName", "web-0"), ("fencingToken", "lost")]);
 
-    let site = with_item(&[&FOREIGN[..], &[("stampedVersion", "2:v")]].concat());
-    operator.confirms(&site, "--newer-format").ok();
-    site.works("journal");
-    operator.has_run_all("leaderelectionrecordunusable");
+    let operator = Operator::at("leaderelectionrecordunusable", &site, "web-1").with("LARGEST", "41");
+    operator.run_and_confirm(&site, "repair").ok();
+    wait_for_work_with_token_above(&site, 41);
+
+    // On a second site, the record has a newer format than the replica knows.
+    let mut newer_record = FOREIGN_RECORD.to_vec();
+    newer_record.push(("stampedVersion", "2:v"));
+    let site = site_with_item(&newer_record);
+
+    operator.run_and_confirm(&site, "--newer-format").ok();
+    site.wait_for_work();
+    operator.assert_ran_all("leaderelectionrecordunusable");
 }
 
 /// The table is new, as after a deletion, and other systems have accepted fencing tokens of up to 99.
 #[test]
 fn fencing_token_that_has_gone_back() {
-    let site = Site::unmonitored().with("run billing -- sh worker");
-    site.works("journal");
-    let operator = Operator::at("leaderelectiontokenregressed", &site, "web-1").knowing("HIGHEST", "100");
+    let site = Site::unmonitored().with_replicas(RUN_WORKER);
+    site.wait_for_work();
+
+    let operator = Operator::at("leaderelectiontokenregressed", &site, "web-1").with("HIGHEST", "100");
     operator.run(&site, "update-item").ok();
     operator.run(&site, "resign").ok();
-    works_above(&site, 99);
+    wait_for_work_with_token_above(&site, 99);
 
-    let site = Site::unmonitored().with("run billing --fence-record -- sh worker");
-    site.works("journal");
-    operator.confirms(&site, "repair").ok();
+    // On a second site, the replicas keep the fencing token in a fence record.
+    let site = Site::unmonitored().with_replicas(RUN_WITH_FENCE_RECORD);
+    site.wait_for_work();
+
+    operator.run_and_confirm(&site, "repair").ok();
     run(&site, &format!("{} --fence-record", operator.command("resign"))).ok();
-    works_above(&site, 99);
-    operator.has_run_all("leaderelectiontokenregressed");
+    wait_for_work_with_token_above(&site, 99);
+    operator.assert_ran_all("leaderelectiontokenregressed");
 }

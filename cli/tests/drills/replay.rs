@@ -1,4 +1,6 @@
 //! Replays a recording to `observability/alerts.yml` and to the dashboard's tiles, with `promtool test rules`.
+//!
+//! All times are seconds since the start of the recording.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,20 +13,31 @@ use serde_json::{Value, json};
 
 use crate::neighbours::{NAMESPACE, PAUSED_TABLE, TABLE, neighbours, with_target};
 use crate::operator::code_spans;
+use crate::prometheus::RULES;
 use crate::recording::{Recording, Scrape, is_counter, metric_of};
 use crate::site::NAME;
 use crate::stories::MINUTE;
 
-const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../observability/alerts.yml");
 const EVALUATION_INTERVAL: u32 = 15;
-/// The ways to scrape a recording: every so many seconds, and so many seconds after the full interval.
-const SCRAPES: [(u32, u32); 2] = [(15, 0), (30, 7)];
 /// How soon after its start an incident must page.
 const PAGE_WITHIN: u32 = 5 * MINUTE;
+/// Checks end this long before a phase of the recording does, because a scrape may already show the next phase.
+const SCRAPE_MARGIN: u32 = 30;
 
+/// When Prometheus scrapes a recording: first at `offset`, and then once per `interval`.
+#[derive(Clone, Copy)]
+struct Scraping {
+    interval: u32,
+    offset: u32,
+}
+
+const FREQUENT_SCRAPES: Scraping = Scraping { interval: 15, offset: 0 };
+const RARE_SCRAPES: Scraping = Scraping { interval: 30, offset: 7 };
+
+/// The query for the alerts that page an operator.
 const PAGES: &str = r#"ALERTS{alertstate="firing", severity="critical"}"#;
 
-/// The path of promtool 3. The `promtool` of `PATH` is that of the system's Prometheus.
+/// The path of promtool 3. The `promtool` in `PATH` belongs to the system's Prometheus.
 static PROMTOOL_3: LazyLock<String> = LazyLock::new(|| {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/observability"));
     script.arg("--install");
@@ -49,10 +62,12 @@ static RED_TILES: LazyLock<String> = LazyLock::new(|| {
     finish(script).ok().stdout.trim().to_owned()
 });
 
+/// What the alerts must do during a story.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Verdict {
-    /// This alert pages with this summary in time, and until the story ends. Once any page has begun, there is no gap.
-    Pages(&'static str, &'static str),
+    /// The alert pages with this summary within [`PAGE_WITHIN`], and until the story ends. Other alerts may page
+    /// earlier, but then some page must fire without a gap.
+    Pages { alert: &'static str, summary: &'static str },
     /// Nothing pages, and this alert fires at the end of the story.
     Warns(&'static str),
     /// No alert fires.
@@ -61,50 +76,54 @@ pub(crate) enum Verdict {
     NoPage,
 }
 
-/// The alerts that the manual recommends to those who want only a few.
-pub(crate) fn first_alerts() -> Vec<String> {
+/// The alerts that the manual recommends to users who want only a few.
+pub(crate) fn recommended_alerts() -> Vec<String> {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/observability.md")).unwrap();
-    let advice = manual.split_once("If you want only").unwrap().1.split("\n\n").next().unwrap();
+    let (_, from_advice) = manual.split_once("If you want only").unwrap();
+    let advice = from_advice.split("\n\n").next().unwrap();
     code_spans(advice).map(str::to_owned).collect()
 }
 
-/// Asserts the verdict for the story that fills these seconds of the recording, alone and in a shared Prometheus.
-/// The shared one has a ruler that adds a label of its own.
+/// Checks the verdict for the `story`, which is a part of the recording. The service is judged twice: alone, and in a
+/// Prometheus that it shares with [`neighbours`] and whose ruler adds a label.
 pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32>, verdict: Verdict) {
-    let (mut queries, alerts) = expectations(story, recording.now(), verdict);
-    queries.extend(neighbours_stay_quiet(recording.now()));
-    queries.extend(tiles_agree_with_pages(story, recording.now(), verdict));
-    let test = |interval: u32, input: Vec<Value>, alerts: &[Value]| {
+    let end = recording.now();
+    let mut queries = alert_checks(story, end, verdict);
+    queries.extend(neighbour_checks(end));
+    queries.extend(tile_checks(story, end, verdict));
+    let mut pages = expected_pages(story, verdict);
+    let test = |Scraping { interval, .. }, input: Vec<Value>, pages: &[Value]| {
         json!({
             "name": format!("{verdict:?} in {story:?} s, scraped every {interval} s"),
             "interval": format!("{interval}s"),
             "input_series": input,
             "promql_expr_test": queries,
-            "alert_rule_test": alerts,
+            "alert_rule_test": pages,
         })
     };
 
-    // It matters which moments of a crash loop the scrapes see. For other stories, the rarer scrapes suffice.
+    // A page for a crash loop depends on which moments the scrapes see. For other stories, the rare scrapes suffice.
+    let mut tests_alone = Vec::new();
     let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
-    let scrapes = if has_exits && matches!(verdict, Verdict::Pages(..)) { &SCRAPES[..] } else { &SCRAPES[1..] };
-    let alone =
-        scrapes.iter().map(|&(interval, delay)| test(interval, input_series(recording, interval, delay), &alerts));
-    let alone = write_tests(&format!("incident-{row}"), Path::new(RULES), &alone.collect::<Vec<_>>());
-
-    let (interval, delay) = SCRAPES[1];
-    let input = [input_series(recording, interval, delay), neighbours(recording, interval)].concat();
-    let mut labelled_alerts = alerts;
-    for alert in &mut labelled_alerts {
-        alert["exp_alerts"][0]["exp_labels"]["ruler"] = json!("one");
+    if has_exits && matches!(verdict, Verdict::Pages { .. }) {
+        tests_alone.push(test(FREQUENT_SCRAPES, input_series(recording, FREQUENT_SCRAPES), &pages));
     }
-    let shared = test(interval, input, &labelled_alerts);
-    let shared = write_tests(&format!("shared-incident-{row}"), &LABELLED_RULES, &[shared]);
+    tests_alone.push(test(RARE_SCRAPES, input_series(recording, RARE_SCRAPES), &pages));
+    let file_alone = write_tests(&format!("incident-{row}"), Path::new(RULES), &tests_alone);
 
-    assert_passes("promtool", &alone);
-    assert_passes(&PROMTOOL_3, &shared);
+    let mut shared_input = input_series(recording, RARE_SCRAPES);
+    shared_input.extend(neighbours(recording, RARE_SCRAPES.interval));
+    for page in &mut pages {
+        page["exp_alerts"][0]["exp_labels"]["ruler"] = json!("one");
+    }
+    let shared_test = test(RARE_SCRAPES, shared_input, &pages);
+    let shared_file = write_tests(&format!("shared-incident-{row}"), &LABELLED_RULES, &[shared_test]);
+
+    assert_passes("promtool", &file_alone);
+    assert_passes(&PROMTOOL_3, &shared_file);
 }
 
-/// The file stays, so that a change of the rules can be tried without recording again.
+/// Writes a file for promtool. The file outlives the test, so that changed rules can be tried without recording again.
 fn write_tests(name: &str, rules: &Path, tests: &[Value]) -> PathBuf {
     let file =
         json!({ "rule_files": [rules], "evaluation_interval": format!("{EVALUATION_INTERVAL}s"), "tests": tests });
@@ -113,116 +132,128 @@ fn write_tests(name: &str, rules: &Path, tests: &[Value]) -> PathBuf {
     path
 }
 
+#[track_caller]
 fn assert_passes(promtool: &str, tests: &Path) {
     let mut command = Command::new(promtool);
     command.args(["test", "rules"]).arg(tests);
     let done = finish(command);
-    assert!(done.code == 0, "{promtool} test rules {}:\n{}{}", tests.display(), done.stdout, done.stderr);
+    assert_eq!(done.code, 0, "{promtool} test rules {}:\n{}{}", tests.display(), done.stdout, done.stderr);
 }
 
-fn is_empty(time: u32, query: &str) -> Value {
+/// A check that the query has no result at this time.
+fn empty_at(time: u32, query: &str) -> Value {
     json!({ "eval_time": format!("{time}s"), "expr": query })
 }
 
-/// The names of these alerts, if they have fired at any time so far.
+/// A check that the query has no result at any evaluation in these seconds.
+fn empty_during(seconds: Range<u32>, query: &str) -> Value {
+    let length = seconds.end - seconds.start;
+    empty_at(seconds.end, &format!("count_over_time(({query})[{length}s:{EVALUATION_INTERVAL}s])"))
+}
+
+/// A query for the names of these alerts, if they have fired at any time so far.
 fn ever(alerts: &str) -> String {
     format!("count by (alertname) (count_over_time({alerts}[1d]))")
 }
 
-/// The only alert that a neighbour may have is the warning of its long pause.
-fn neighbours_stay_quiet(end: u32) -> [Value; 2] {
-    let healthy = format!(r#"ALERTS{{alertstate="firing", namespace!="{NAMESPACE}"}}"#);
-    let others =
-        format!(r#"ALERTS{{alertstate="firing", table!="{TABLE}", alertname!="LeaderElectionPausedForLong"}}"#);
-    [healthy, others].map(|alerts| is_empty(end - 30, &ever(&alerts)))
+/// A query that has a result unless the alert fires for the incident's table.
+fn not_firing(alert: &str) -> String {
+    format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}", table="{TABLE}"}})"#)
 }
 
-/// The queries that must have no result at their times, and the alerts that must fire.
-fn expectations(story: &Range<u32>, end: u32, verdict: Verdict) -> (Vec<Value>, Vec<Value>) {
-    let firing = format!(r#"ALERTS{{alertstate="firing", table!="{PAUSED_TABLE}"}}"#);
-    let missing =
-        |alert: &str| format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}", table="{TABLE}"}})"#);
-    // A scrape may already show the state that follows the story.
-    let last_moment = story.end - 30;
+/// Checks that the alerts fire as the verdict says. A page must also be over at the `end` of the recording.
+fn alert_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
+    let any_alert = format!(r#"ALERTS{{alertstate="firing", table!="{PAUSED_TABLE}"}}"#);
+    let last_moment = story.end - SCRAPE_MARGIN;
 
     match verdict {
-        Verdict::Quiet => (vec![is_empty(last_moment, &ever(&firing))], Vec::new()),
-        Verdict::NoPage => (vec![is_empty(last_moment, &ever(PAGES))], Vec::new()),
-        Verdict::Warns(alert) => {
-            (vec![is_empty(last_moment, &ever(PAGES)), is_empty(last_moment, &missing(alert))], Vec::new())
-        }
-        Verdict::Pages(alert, summary) => {
-            let deadline = story.start + PAGE_WITHIN;
-            let mut queries = vec![is_empty(story.start - 30, &ever(&firing)), is_empty(end - 30, PAGES)];
+        Verdict::Quiet => vec![empty_at(last_moment, &ever(&any_alert))],
+        Verdict::NoPage => vec![empty_at(last_moment, &ever(PAGES))],
+        Verdict::Warns(alert) => vec![empty_at(last_moment, &ever(PAGES)), empty_at(last_moment, &not_firing(alert))],
+        Verdict::Pages { alert, .. } => {
+            let no_alert_before = empty_at(story.start - SCRAPE_MARGIN, &ever(&any_alert));
+            let no_page_afterwards = empty_at(end - SCRAPE_MARGIN, PAGES);
+            let mut checks = vec![no_alert_before, no_page_afterwards];
+
+            let gap_in_pages = format!("{} unless on () {PAGES}", ever(PAGES));
             for time in (story.start..last_moment).step_by(EVALUATION_INTERVAL as usize) {
-                let gap = format!("{} unless on () {PAGES}", ever(PAGES));
-                queries.push(is_empty(time, &if time < deadline { gap } else { missing(alert) }));
+                if time < story.start + PAGE_WITHIN {
+                    checks.push(empty_at(time, &gap_in_pages));
+                } else {
+                    checks.push(empty_at(time, &not_firing(alert)));
+                }
             }
-
-            let mut labels = json!({ "severity": "critical", "namespace": NAMESPACE, "table": TABLE, "name": NAME });
-            if alert.starts_with("ScheduledJob") {
-                labels["job_name"] = json!("invoices");
-            }
-            let annotations =
-                json!({ "summary": summary, "runbook_url": format!("docs/runbook.md#{}", alert.to_lowercase()) });
-            let page = json!({
-                "eval_time": format!("{deadline}s"),
-                "alertname": alert,
-                "exp_alerts": [{ "exp_labels": labels, "exp_annotations": annotations }],
-            });
-            (queries, vec![page])
+            checks
         }
     }
 }
 
-/// A tile is red while a page fires. None is red before or after such a story, or at any time in another story.
-fn tiles_agree_with_pages(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
-    let red_tiles = RED_TILES.as_str();
-    // A scrape may already show the state that follows.
-    let last_moment = story.end - 30;
+/// The page that must fire after [`PAGE_WITHIN`], with all its labels and annotations, if the verdict has a page.
+fn expected_pages(story: &Range<u32>, verdict: Verdict) -> Vec<Value> {
+    let Verdict::Pages { alert, summary } = verdict else { return Vec::new() };
 
-    match verdict {
-        Verdict::Pages(..) => vec![
-            never(0..story.start - 30, red_tiles),
-            never(story.start..last_moment, &format!("{PAGES} unless on () ({red_tiles})")),
-            is_empty(end - 30, red_tiles),
-        ],
-        Verdict::Warns(_) | Verdict::Quiet | Verdict::NoPage => vec![never(0..last_moment, red_tiles)],
+    let mut labels = json!({ "severity": "critical", "namespace": NAMESPACE, "table": TABLE, "name": NAME });
+    if alert.starts_with("ScheduledJob") {
+        labels["job_name"] = json!("invoices");
     }
+    let annotations = json!({ "summary": summary, "runbook_url": format!("docs/runbook.md#{}", alert.to_lowercase()) });
+    vec![json!({
+        "eval_time": format!("{}s", story.start + PAGE_WITHIN),
+        "alertname": alert,
+        "exp_alerts": [{ "exp_labels": labels, "exp_annotations": annotations }],
+    })]
 }
 
-/// The query has no result at any evaluation in these seconds.
-fn never(seconds: Range<u32>, query: &str) -> Value {
-    let length = seconds.end - seconds.start;
-    is_empty(seconds.end, &format!("count_over_time(({query})[{length}s:{EVALUATION_INTERVAL}s])"))
+/// Checks that no neighbour has an alert, except for the warning about the long pause of the paused neighbour.
+fn neighbour_checks(end: u32) -> [Value; 2] {
+    let in_other_namespaces = format!(r#"ALERTS{{alertstate="firing", namespace!="{NAMESPACE}"}}"#);
+    let of_other_tables =
+        format!(r#"ALERTS{{alertstate="firing", table!="{TABLE}", alertname!="LeaderElectionPausedForLong"}}"#);
+    [in_other_namespaces, of_other_tables].map(|alerts| empty_at(end - SCRAPE_MARGIN, &ever(&alerts)))
+}
+
+/// Checks that a tile is red while a page fires. No tile may be red before or after a story that pages, or at any time
+/// in another story.
+fn tile_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
+    let red_tiles = RED_TILES.as_str();
+    let last_moment = story.end - SCRAPE_MARGIN;
+
+    match verdict {
+        Verdict::Pages { .. } => vec![
+            empty_during(0..story.start - SCRAPE_MARGIN, red_tiles),
+            empty_during(story.start..last_moment, &format!("{PAGES} unless on () ({red_tiles})")),
+            empty_at(end - SCRAPE_MARGIN, red_tiles),
+        ],
+        Verdict::Warns(_) | Verdict::Quiet | Verdict::NoPage => vec![empty_during(0..last_moment, red_tiles)],
+    }
 }
 
 /// The series that the rules name, as Prometheus would store them.
-fn input_series(recording: &Recording, interval: u32, delay: u32) -> Vec<Value> {
+fn input_series(recording: &Recording, scraping: Scraping) -> Vec<Value> {
     let rules = std::fs::read_to_string(RULES).unwrap();
     let mut input = Vec::new();
     for owner in recording.owners() {
-        let samples = recording.samples(owner, (delay..recording.now()).step_by(interval as usize));
+        let scrape_times = (scraping.offset..recording.now()).step_by(scraping.interval as usize);
+        let samples = recording.samples(owner, scrape_times);
         let all_series: BTreeSet<&String> = samples.iter().flatten().flat_map(Scrape::keys).collect();
-        for series in all_series.into_iter().filter(|series| rules.contains(metric_of(series))) {
-            if is_idle_counter(series, &samples) {
+
+        for series in all_series {
+            if !rules.contains(metric_of(series)) || is_idle_counter(series, &samples) {
                 continue;
             }
 
-            let value = |sample: &Option<Scrape>| match sample.as_ref().and_then(|scrape| scrape.get(series)) {
+            let value_in = |sample: &Option<Scrape>| match sample.as_ref().and_then(|scrape| scrape.get(series)) {
                 Some(value) => value.to_string(),
                 None => "stale".to_owned(),
             };
-            input.push(json!({
-                "series": with_target(series, NAMESPACE, owner),
-                "values": samples.iter().map(value).collect::<Vec<_>>().join(" "),
-            }));
+            let values: Vec<String> = samples.iter().map(value_in).collect();
+            input.push(json!({ "series": with_target(series, NAMESPACE, owner), "values": values.join(" ") }));
         }
     }
     input
 }
 
-/// Whether a series counts something that never happens. Most do, and promtool is much faster without them.
+/// Whether a series counts something that never happens. Most counters are idle, and they slow promtool down.
 fn is_idle_counter(series: &str, samples: &[Option<Scrape>]) -> bool {
     let metric = metric_of(series);
     // One rule looks for the presence of this counter.
@@ -230,7 +261,7 @@ fn is_idle_counter(series: &str, samples: &[Option<Scrape>]) -> bool {
         return false;
     }
 
-    // A quantile also needs the empty buckets of its histogram.
+    // A quantile also needs the empty buckets of its histogram, so a bucket is idle only if all buckets are.
     let prefix = if metric.ends_with("_bucket") { metric } else { series };
     let is_zero = |scrape: &Scrape| {
         let mut related = scrape.range(prefix.to_owned()..).take_while(|(other, _)| other.starts_with(prefix));

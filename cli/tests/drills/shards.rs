@@ -3,61 +3,67 @@
 use crate::operator::{Operator, run};
 use crate::site::{Site, eventually};
 
-const MEMBER: &str = "dynamo-elector run billing --shards 1 --rebalance-delay 0 -- sh worker";
+const RUN_MEMBER: &str = "dynamo-elector run billing --shards 1 --rebalance-delay 0 -- sh worker";
 
-fn with_member(line: &str) -> Site {
+fn site_with_working_member(line: &str) -> Site {
     let mut site = Site::unmonitored();
     site.start("web-1", line);
-    site.works("journal");
+    site.wait_for_work();
     site
 }
 
 #[test]
 fn drained_member_and_paused_shards() {
-    let site = with_member(MEMBER);
-    run(&site, "dynamo-elector shards billing drain web-1").ok();
-    let operator = Operator::at("shardsunowned", &site, "web-1").knowing("MEMBER", "web-1");
-    operator.sees(&site, "status", "drained").ends_with(1);
-    operator.run(&site, "undrain").ok();
-    site.works("journal");
-    operator.has_run_all("shardsunowned");
+    let site = site_with_working_member(RUN_MEMBER);
 
+    // The only member is drained, so its shard has no owner.
+    run(&site, "dynamo-elector shards billing drain web-1").ok();
+    let operator = Operator::at("shardsunowned", &site, "web-1").with("MEMBER", "web-1");
+    operator.run_until(&site, "status", "drained").ends_with(1);
+    operator.run(&site, "undrain").ok();
+    site.wait_for_work();
+    operator.assert_ran_all("shardsunowned");
+
+    // The work of the shard fails, and the operator pauses the shard.
     site.aws.write("broken", "");
-    let operator = Operator::at("shardsfailing", &site, "web-1").knowing("SHARD", "0");
-    operator.sees(&site, "status", "Failing on web-1");
+    let operator = Operator::at("shardsfailing", &site, "web-1").with("SHARD", "0");
+    operator.run_until(&site, "status", "Failing on web-1");
     operator.run(&site, "pause").ok();
-    operator.has_run_all("shardsfailing");
+    operator.assert_ran_all("shardsfailing");
 
     let operator = Operator::at("shardsnotrunning", &site, "web-1");
-    operator.sees(&site, "status", "paused");
-    operator.has_run_all("shardsnotrunning");
+    operator.run_until(&site, "status", "paused");
+    operator.assert_ran_all("shardsnotrunning");
 }
 
 #[test]
 fn dead_members_and_damaged_map() {
-    let mut site = with_member(MEMBER);
+    let mut site = site_with_working_member(RUN_MEMBER);
+
     site.crash("web-1");
     let operator = Operator::at("shardswithoutmembers", &site, "web-1");
-    operator.sees(&site, "status", "lost").ends_with(1);
-    operator.has_run_all("shardswithoutmembers");
+    operator.run_until(&site, "status", "lost").ends_with(1);
+    operator.assert_ran_all("shardswithoutmembers");
 
     site.put(&[("key", "billing#shards"), ("recordVersionNumber", "v"), ("shardMap", "damaged")]);
     let operator = Operator::at("shardmapunusable", &site, "web-1");
-    operator.confirms(&site, "repair").ok();
-    site.start("web-1", MEMBER);
-    site.works("journal");
-    operator.has_run_all("shardmapunusable");
+    operator.run_and_confirm(&site, "repair").ok();
+    site.start("web-1", RUN_MEMBER);
+    site.wait_for_work();
+    operator.assert_ran_all("shardmapunusable");
 }
 
 #[test]
 fn shard_that_does_not_stop() {
-    let site = with_member(
-        r#"dynamo-elector run billing --shards 1 --rebalance-delay 0 --stop-timeout 1h -- sh -c 'trap "" TERM; . ./worker'"#,
-    );
+    let ignores_sigterm = r#"sh -c 'trap "" TERM; . ./worker'"#;
+    let site = site_with_working_member(&format!(
+        "dynamo-elector run billing --shards 1 --rebalance-delay 0 --stop-timeout 1h -- {ignores_sigterm}"
+    ));
     run(&site, "dynamo-elector shards billing drain web-1 --wait 5s").ends_with(2);
+
     let operator = Operator::at("shardsunbalanced", &site, "web-1");
-    operator.sees(&site, "list", "moving");
-    operator.has_run_all("shardsunbalanced");
+    operator.run_until(&site, "list", "moving");
+    operator.assert_ran_all("shardsunbalanced");
 }
 
 #[test]
@@ -65,26 +71,26 @@ fn member_whose_work_always_fails() {
     let mut site = Site::unmonitored();
     site.start("web-1", "dynamo-elector run billing --shards 4 --rebalance-delay 0 -- sleep 600");
     site.start("web-2", "dynamo-elector run billing --shards 4 --rebalance-delay 0 -- false");
+
     let operator = Operator::at("shardmemberlimited", &site, "web-2");
-    operator.sees(&site, "status", "Work kept failing on web-2");
-    operator.has_run_all("shardmemberlimited");
+    operator.run_until(&site, "status", "Work kept failing on web-2");
+    operator.assert_ran_all("shardmemberlimited");
 }
 
 #[test]
 fn member_that_keeps_crashing() {
-    const LINE: &str = "dynamo-elector run billing --shards 4 --rebalance-delay 0 --timing fast -- sleep 600";
+    let run_member = "dynamo-elector run billing --shards 4 --rebalance-delay 0 --timing fast -- sleep 600";
     let mut site = Site::unmonitored();
-    site.start("web-1", LINE);
+    site.start("web-1", run_member);
     let operator = Operator::at("shardmemberscrash", &site, "web-1");
+
+    // The second member joins, crashes and is evicted, again and again until `status` reports the loop.
     eventually("a crash loop", || {
-        site.start("web-2", LINE);
-        operator.sees(&site, "status", "web-2");
+        site.start("web-2", run_member);
+        operator.run_until(&site, "status", "web-2");
         site.crash("web-2");
-        let status = eventually("the eviction", || {
-            let status = operator.run(&site, "status");
-            if status.stdout.contains("on 1 member") { Ok(status) } else { Err(status) }
-        });
+        let status = operator.run_until(&site, "status", "on 1 member");
         if status.stdout.contains("Members keep crashing") { Ok(()) } else { Err(status) }
     });
-    operator.has_run_all("shardmemberscrash");
+    operator.assert_ran_all("shardmemberscrash");
 }

@@ -1,28 +1,41 @@
-//! What happens to a service in the rows of `incidents.rs`. Each story begins with replicas that have worked for a while.
+//! What happens to a service in the rows of `incidents.rs`. Each story begins with replicas that have worked for a
+//! while.
+//!
+//! All durations are seconds of the [`Recording`]'s stretched time.
 
 use std::ops::{Deref, DerefMut};
 
 use rustix::process::Signal;
 
 use crate::operator::run;
-use crate::recording::{LEADS, MAP_ERRORS, Recording};
+use crate::recording::{LEADS, MAP_ERRORS, NEXT_RUN, Recording};
+use crate::site::REPLICAS;
 
 pub(crate) const MINUTE: u32 = 60;
 /// How long an incident lasts, unless its story says otherwise.
 const INCIDENT: u32 = 13 * MINUTE;
 /// The seconds that Kubernetes waits before each restart of a container that keeps exiting.
 const BACKOFF: [u32; 7] = [10, 20, 40, 80, 160, 300, 300];
-const REPLICAS: [&str; 2] = ["web-1", "web-2"];
 
-const SHARDS: f64 = 2.0;
-pub(crate) const OWNED: &str = "leader_election_shards_owned";
+/// The number of shards in a group, as a metric counts them.
+const SHARD_COUNT: f64 = 2.0;
+/// The sum of a gauge that is 1 in both replicas.
+const BOTH_REPLICAS: f64 = 2.0;
+
+// Selectors for `Recording::value` and `Recording::total`.
+pub(crate) const SHARDS_OWNED: &str = "leader_election_shards_owned";
+pub(crate) const OPERATOR_PAUSED: &str = "leader_election_operator_paused_ratio";
 const IMBALANCE: &str = "leader_election_shards_imbalance";
 const MEMBERS: &str = "leader_election_shard_members";
-const FAILED_TERMS: &str = "leader_election_terms_ended_total work_failed";
 const PAUSED: &str = "leader_election_paused";
-pub(crate) const OPERATOR_PAUSED: &str = "leader_election_operator_paused_ratio";
+const DRAINING: &str = "leader_election_draining";
+const STARTED_TERMS: &str = "leader_election_transitions_total leader\"";
+const FAILED_TERMS: &str = "leader_election_terms_ended_total work_failed";
+const FAILED_RUNS: &str = "scheduled_job_runs_total failed";
+const PAUSED_JOBS: &str = "scheduled_job_paused";
 
-/// It fails as long as the file `broken` exists, and once for the file `fail`. The file `finish` lets it succeed once.
+/// The script `work`. It fails as long as the file `broken` exists. The file `fail` makes it fail once, and the file
+/// `finish` makes it succeed once.
 const WORK: &str = r#"
 until [ -e broken ] || { [ -e fail ] && rm fail; }; do
   [ -e finish ] && rm finish && exit 0
@@ -42,6 +55,13 @@ pub(crate) enum Kind {
 pub(crate) struct Service {
     kind: Kind,
     recording: Recording,
+}
+
+/// The owners of the two replicas, by what they do.
+struct Roles {
+    /// The replica that leads, or owns a shard.
+    active: &'static str,
+    other: &'static str,
 }
 
 impl Deref for Service {
@@ -66,30 +86,38 @@ impl Service {
         Self { kind, recording }
     }
 
+    pub(crate) fn start(&mut self, owner: &'static str) {
+        self.start_with(owner, "");
+    }
+
     /// Starts or replaces a replica, and waits until it has read the table and could work.
-    pub(crate) fn start(&mut self, owner: &'static str, options: &str) {
+    fn start_with(&mut self, owner: &'static str, options: &str) {
         let arguments = match self.kind {
             Kind::Election => format!("run billing {options} -- sh work"),
             Kind::Sidecar => format!("serve --name billing --check 'test ! -e broken' --check-every 1s {options}"),
             Kind::Crontab => format!("cron billing crontab {options}"),
-            Kind::Shards => format!("run billing --shards {SHARDS} --rebalance-delay 0 {options} -- sh work"),
+            Kind::Shards => format!("run billing --shards {SHARD_COUNT} --rebalance-delay 0 {options} -- sh work"),
         };
         self.recording.start(owner, &arguments);
 
         let sign_of_life = if self.kind == Kind::Shards { MEMBERS } else { "leader_election_requests_total" };
-        self.wait_until("a start", |it| it.value(owner, sign_of_life) > 0.0 || !it.is_running(owner));
+        self.wait_until("a start", |live| live.value(owner, sign_of_life) > 0.0 || !live.is_running(owner));
 
         // A sidecar is paused until its first check has passed. A recording would stretch that moment over minutes.
         if self.kind == Kind::Sidecar {
-            self.wait_until("the first check", |it| it.value(owner, PAUSED) < 1.0);
+            self.wait_until("the first check", |live| live.value(owner, PAUSED) < 1.0);
         }
     }
 
-    /// Replaces the processes of both replicas at once.
-    fn deploy(&mut self, options: &str) {
+    fn redeploy(&mut self) {
+        self.redeploy_with("");
+    }
+
+    /// Stops all replicas, and then starts both [`REPLICAS`] with these options.
+    fn redeploy_with(&mut self, options: &str) {
         self.stop_all();
         for owner in REPLICAS {
-            self.start(owner, options);
+            self.start_with(owner, options);
         }
     }
 
@@ -105,10 +133,11 @@ impl Service {
         }
     }
 
-    /// Kills the process alone, as for lack of memory.
+    /// Kills a replica but not its guard process, as the kernel does when memory runs out.
     fn kill(&mut self, owner: &str) {
-        self.site.process(owner).signal(Signal::KILL);
-        self.site.process(owner).ended();
+        let process = self.site.process(owner);
+        process.signal(Signal::KILL);
+        process.ended();
     }
 
     pub(crate) fn kill_all(&mut self) {
@@ -119,369 +148,412 @@ impl Service {
         }
     }
 
-    /// The metric that counts what a process works on, and its sum while all work is being done.
-    fn work_metric(&self) -> (&'static str, f64) {
-        if self.kind == Kind::Shards { (OWNED, SHARDS) } else { (LEADS, 1.0) }
+    /// The metric that counts what a process works on.
+    fn work_metric(&self) -> &'static str {
+        if self.kind == Kind::Shards { SHARDS_OWNED } else { LEADS }
+    }
+
+    /// The sum of the [`work_metric`](Self::work_metric) while all work is being done.
+    fn all_work(&self) -> f64 {
+        if self.kind == Kind::Shards { SHARD_COUNT } else { 1.0 }
     }
 
     fn wait_for_work(&mut self) {
-        let (metric, all) = self.work_metric();
-        self.wait_until("the work", |it| it.total(metric) >= all && it.total(IMBALANCE) < 1.0);
+        let metric = self.work_metric();
+        let all_work = self.all_work();
+        self.wait_until("the work", |live| live.total(metric) >= all_work && live.total(IMBALANCE) < 1.0);
         if self.kind == Kind::Crontab {
-            self.wait_until("the job", |it| it.total("scheduled_job_next_run_timestamp_seconds") > 0.0);
+            self.wait_until("the job", |live| live.total(NEXT_RUN) > 0.0);
         }
     }
 
     fn wait_for_standstill(&mut self) {
-        let (metric, _) = self.work_metric();
-        self.wait_until("a standstill", |it| it.total(metric) + it.total("leader_election_draining") < 1.0);
+        let metric = self.work_metric();
+        self.wait_until("a standstill", |live| live.total(metric) + live.total(DRAINING) < 1.0);
     }
 
-    /// Waits until all work is being done, which then goes on for so many seconds.
-    pub(crate) fn work(&mut self, seconds: u32) {
-        let (metric, all) = self.work_metric();
+    /// Waits until all work is being done, and records that state for so many seconds.
+    pub(crate) fn work_for(&mut self, seconds: u32) {
         loop {
             self.wait_for_work();
-            self.hold(seconds);
-            if self.recorded_total(metric) >= all && self.recorded_total(IMBALANCE) < 1.0 {
+            self.record_for(seconds);
+            if self.recorded_total(self.work_metric()) >= self.all_work() && self.recorded_total(IMBALANCE) < 1.0 {
                 return;
             }
-            // The work has begun to move between the two scrapes.
-            self.undo_hold();
+            // The work has begun to move between the wait and the recorded scrape.
+            self.forget_last_span();
         }
     }
 
-    /// The replica that leads or owns a shard, and the other one.
-    fn worker_and_other(&mut self) -> [&'static str; 2] {
+    fn wait_for_roles(&mut self) -> Roles {
         self.wait_for_work();
-        let (metric, _) = self.work_metric();
-        if self.value("web-1", metric) > 0.0 { ["web-1", "web-2"] } else { ["web-2", "web-1"] }
+        let metric = self.work_metric();
+        if self.value("web-1", metric) > 0.0 {
+            Roles { active: "web-1", other: "web-2" }
+        } else {
+            Roles { active: "web-2", other: "web-1" }
+        }
     }
 
-    /// Runs `pause` or `resume` for all the work.
-    fn instruct(&self, verb: &str) {
-        let line = match (self.kind, verb) {
-            (Kind::Shards, _) => format!("dynamo-elector shards billing {verb} 0 1"),
-            (_, "pause") => "dynamo-elector pause billing --yes".to_owned(),
-            _ => "dynamo-elector resume billing".to_owned(),
+    fn request_pause(&self) {
+        let line = match self.kind {
+            Kind::Shards => "dynamo-elector shards billing pause 0 1",
+            _ => "dynamo-elector pause billing --yes",
         };
-        run(&self.site, &line).ok();
+        run(&self.site, line).ok();
     }
 
+    fn request_resume(&self) {
+        let line = match self.kind {
+            Kind::Shards => "dynamo-elector shards billing resume 0 1",
+            _ => "dynamo-elector resume billing",
+        };
+        run(&self.site, line).ok();
+    }
+
+    /// Pauses all work, and waits until both replicas report the pause.
     fn pause(&mut self) {
-        self.instruct("pause");
+        self.request_pause();
         self.wait_for_standstill();
-        self.wait_until("the pause", |it| it.total(OPERATOR_PAUSED) >= 2.0);
+        self.wait_until("the pause", |live| live.total(OPERATOR_PAUSED) >= BOTH_REPLICAS);
     }
 
-    /// The counter of failed requests.
-    fn failed_requests(&self) -> &'static str {
-        match self.kind {
+    /// Records requests that keep failing for the length of an incident.
+    fn record_failing_requests(&mut self) {
+        let failed_requests = match self.kind {
             Kind::Shards => MAP_ERRORS,
             _ => "leader_election_store_failures_total",
-        }
-    }
-
-    /// Requests keep failing for the length of an incident.
-    fn fail_requests(&mut self) {
-        let failed_requests = self.failed_requests();
-        self.repeat(INCIDENT, |it| {
-            it.wait_for_more(failed_requests);
-            it.hold(5);
+        };
+        self.repeat_for(INCIDENT, |live| {
+            live.wait_for_increase(failed_requests);
+            live.record_for(5);
         });
     }
 
-    /// The table fails each request of the replicas. The operator can still reach it.
+    /// Makes the table fail each request of the replicas. The operator can still reach the table.
     fn begin_outage(&mut self) {
         self.has_faults = true;
         self.site.aws.fail(|call| call.signer.starts_with("web-").then_some("InternalServerError"));
         self.wait_for_standstill();
-        self.wait_until("the loss of the table", |it| it.total(MEMBERS) + it.total(OPERATOR_PAUSED) < 1.0);
+        self.wait_until("the loss of the table", |live| live.total(MEMBERS) + live.total(OPERATOR_PAUSED) < 1.0);
     }
 }
 
-/// The platform restarts both replicas with a growing backoff. `life` records them once, until they have ended.
-fn crash_loop(service: &mut Service, options: &str, life: impl FnOnce(&mut Service)) {
-    service.deploy(options);
+/// The platform restarts both replicas with a growing backoff. `record_life` records one life of the replicas, until
+/// both have ended, and each restart replays that life.
+fn crash_loop(service: &mut Service, record_life: impl FnOnce(&mut Service)) {
     let start = service.now();
-    life(service);
+    record_life(service);
     let life = start..service.now();
 
     for backoff in BACKOFF {
-        service.hold(backoff);
-        service.relive(&life, &REPLICAS);
+        service.record_for(backoff);
+        service.replay(&life, &REPLICAS);
     }
 }
 
 pub(crate) fn processes_crash_at_once(service: &mut Service) {
-    crash_loop(service, "", |service| {
-        service.hold(3);
+    service.redeploy();
+    crash_loop(service, |service| {
+        service.record_for(3);
         service.kill_all();
     });
 }
 
 pub(crate) fn processes_crash_after_20_s_of_work(service: &mut Service) {
-    crash_loop(service, "", |service| {
+    service.redeploy();
+    crash_loop(service, |service| {
         for _ in REPLICAS {
-            let [worker, _] = service.worker_and_other();
-            service.hold(20);
-            service.kill(worker);
+            let active = service.wait_for_roles().active;
+            service.record_for(20);
+            service.kill(active);
         }
     });
 }
 
 /// `run` exits at its restart limit.
 pub(crate) fn command_fails_at_once(service: &mut Service) {
-    crash_loop(service, "--restart-limit 2/1h", |service| {
+    service.redeploy_with("--restart-limit 2/1h");
+    crash_loop(service, |service| {
         service.wait_for_work();
         service.site.aws.write("broken", "");
-        service.wait_until("a failure", |it| it.total(FAILED_TERMS) > 0.0 || !it.is_running("web-1"));
-        service.hold(20);
-        service.wait_until("the exits", |it| REPLICAS.iter().all(|owner| !it.is_running(owner)));
+        service.wait_until("a failure", |live| live.total(FAILED_TERMS) > 0.0 || !live.is_running("web-1"));
+        service.record_for(20);
+        service.wait_until("the exits", |live| REPLICAS.iter().all(|owner| !live.is_running(owner)));
     });
 }
 
 /// `run` exits with its command, so no scrape sees a failure.
 pub(crate) fn command_fails_after_20_s_and_run_exits(service: &mut Service) {
-    crash_loop(service, "--restart never", |service| {
+    service.redeploy_with("--restart never");
+    crash_loop(service, |service| {
         for _ in REPLICAS {
-            let [worker, _] = service.worker_and_other();
-            service.hold(20);
+            let active = service.wait_for_roles().active;
+            service.record_for(20);
             service.site.aws.write("fail", "");
-            service.wait_until("an exit", |it| !it.is_running(worker));
+            service.wait_until("an exit", |live| !live.is_running(active));
         }
     });
 }
 
-/// Each term lasts so many seconds, and then ends because of `file`. The processes stay.
-fn short_terms(service: &mut Service, options: &str, seconds: u32, file: &str) {
-    service.deploy(&format!("--restart-limit 100/1s {options}"));
-    let next_term = |it: &mut Recording| {
-        let terms = "leader_election_transitions_total leader\"";
-        let before = it.total(terms);
-        it.site.aws.write(file, "");
-        it.wait_until("the next term", |it| it.total(terms) > before && it.total(LEADS) > 0.0);
-    };
+/// An incident in which one term follows another, while the processes keep running.
+struct ShortTerms {
+    options: &'static str,
+    term_seconds: u32,
+    /// The file whose creation ends a term.
+    ending_file: &'static str,
+}
 
-    // A cycle must begin with a fencing token in each process that will lead in it.
-    service.wait_for_work();
-    next_term(service);
-    service.repeat(INCIDENT, |it| {
-        for _ in REPLICAS {
-            next_term(it);
-            it.hold(seconds);
-        }
-    });
+impl ShortTerms {
+    fn record(&self, service: &mut Service) {
+        service.redeploy_with(&format!("--restart-limit 100/1s {}", self.options));
+
+        // A cycle must begin with a fencing token in each process that will lead in that cycle.
+        service.wait_for_work();
+        self.begin_next_term(service);
+
+        service.repeat_for(INCIDENT, |live| {
+            for _ in REPLICAS {
+                self.begin_next_term(live);
+                live.record_for(self.term_seconds);
+            }
+        });
+    }
+
+    fn begin_next_term(&self, recording: &mut Recording) {
+        let before = recording.total(STARTED_TERMS);
+        recording.site.aws.write(self.ending_file, "");
+        recording.wait_until("the next term", |live| live.total(STARTED_TERMS) > before && live.total(LEADS) > 0.0);
+    }
 }
 
 pub(crate) fn command_fails_after_20_s(service: &mut Service) {
-    short_terms(service, "", 20, "fail");
+    ShortTerms { options: "", term_seconds: 20, ending_file: "fail" }.record(service);
 }
 
 pub(crate) fn command_succeeds_after_20_s(service: &mut Service) {
-    short_terms(service, "", 20, "finish");
+    ShortTerms { options: "", term_seconds: 20, ending_file: "finish" }.record(service);
 }
 
 pub(crate) fn check_of_run_fails(service: &mut Service) {
-    short_terms(service, "--check '! rm sick' --check-every 1s --check-failures 1", 15, "sick");
+    let options = "--check '! rm sick' --check-every 1s --check-failures 1";
+    ShortTerms { options, term_seconds: 15, ending_file: "sick" }.record(service);
 }
 
 pub(crate) fn check_of_serve_fails(service: &mut Service) {
     service.site.aws.write("broken", "");
-    service.wait_until("both checks", |it| it.total(PAUSED) >= 2.0);
+    service.wait_until("both checks", |live| live.total(PAUSED) >= BOTH_REPLICAS);
     service.wait_for_standstill();
-    service.hold(INCIDENT);
+    service.record_for(INCIDENT);
 }
 
-/// The job is due each minute.
-fn failing_runs(service: &mut Service, runs: u32) {
+/// Deploys a job that fails like [`WORK`]. The job runs each second, and the recording shows one run per minute.
+fn deploy_fallible_job(service: &mut Service) {
     service.site.aws.write("crontab", "#: name=invoices\n@every 1s test ! -e broken && ! rm fail\n");
-    service.deploy("");
-    service.work(MINUTE);
-    for _ in 0..runs {
-        let failures = "scheduled_job_runs_total failed";
-        let before = service.total(failures);
-        service.site.aws.write(if runs == 1 { "fail" } else { "broken" }, "");
-        service.wait_until("a failed run", |it| it.total(failures) > before);
-        service.hold(MINUTE);
-    }
+    service.redeploy();
+    service.work_for(MINUTE);
+}
+
+/// Creates the file that makes the job fail, and records the minute after the next failed run.
+fn record_failed_run(service: &mut Service, file: &str) {
+    let before = service.total(FAILED_RUNS);
+    service.site.aws.write(file, "");
+    service.wait_until("a failed run", |live| live.total(FAILED_RUNS) > before);
+    service.record_for(MINUTE);
 }
 
 pub(crate) fn job_always_fails(service: &mut Service) {
-    failing_runs(service, 7);
+    deploy_fallible_job(service);
+    for _ in 0..7 {
+        record_failed_run(service, "broken");
+    }
 }
 
 pub(crate) fn job_fails_once(service: &mut Service) {
-    failing_runs(service, 1);
-    service.wait_until("a successful run", |it| it.total("scheduled_job_consecutive_failures") < 1.0);
-    service.hold(INCIDENT);
+    deploy_fallible_job(service);
+    record_failed_run(service, "fail");
+    service.wait_until("a successful run", |live| live.total("scheduled_job_consecutive_failures") < 1.0);
+    service.record_for(INCIDENT);
 }
 
-/// The state of the group lasts once `metric` has counted all its shards.
-fn failing_shards(service: &mut Service, metric: &str) {
-    service.wait_until(metric, |it| it.total(metric) >= SHARDS);
-    service.repeat(INCIDENT, |it| {
-        it.wait_for_more("leader_election_shard_failures_total");
-        it.hold(20);
+/// Waits until `metric` counts all shards, and then records further failures for the length of an incident.
+fn record_failing_shards(service: &mut Service, metric: &str) {
+    service.wait_until(metric, |live| live.total(metric) >= SHARD_COUNT);
+    service.repeat_for(INCIDENT, |live| {
+        live.wait_for_increase("leader_election_shard_failures_total");
+        live.record_for(20);
     });
 }
 
 pub(crate) fn shards_fail_at_once(service: &mut Service) {
     service.site.aws.write("broken", "");
-    failing_shards(service, "leader_election_shards_stalled");
+    record_failing_shards(service, "leader_election_shards_stalled");
 }
 
-/// A member treats all failures after 10 s to a minute alike.
+/// The work fails after 11 s. A member treats all failures alike that come after 10 s to a minute of work.
 pub(crate) fn shards_fail_after_a_while(service: &mut Service) {
     service.site.aws.write("work", "sleep 11; exit 3");
-    service.deploy("");
-    service.work(20);
-    failing_shards(service, "leader_election_shards_failing");
+    service.redeploy();
+    service.work_for(20);
+    record_failing_shards(service, "leader_election_shards_failing");
 }
 
 pub(crate) fn check_of_shards_fails(service: &mut Service) {
-    service.deploy("--check false --check-every 11s --check-failures 1");
-    service.work(15);
-    failing_shards(service, "leader_election_shards_failing");
+    service.redeploy_with("--check false --check-every 11s --check-failures 1");
+    service.work_for(15);
+    record_failing_shards(service, "leader_election_shards_failing");
 }
 
 pub(crate) fn all_replicas_are_gone(service: &mut Service) {
     service.stop_all();
-    service.hold(20 * MINUTE);
+    service.record_for(20 * MINUTE);
 }
 
 pub(crate) fn outage(service: &mut Service) {
     service.begin_outage();
-    service.fail_requests();
+    service.record_failing_requests();
 }
 
 /// The replicas can't see the pause.
 pub(crate) fn outage_and_then_pause(service: &mut Service) {
     service.begin_outage();
-    service.instruct("pause");
-    service.fail_requests();
+    service.request_pause();
+    service.record_failing_requests();
 }
 
 /// The replicas can't see the end of the pause.
 pub(crate) fn pause_and_then_outage(service: &mut Service) {
     service.pause();
-    service.hold(30);
+    service.record_for(30);
+
     service.begin_outage();
-    service.instruct("resume");
-    service.fail_requests();
+    service.request_resume();
+    service.record_failing_requests();
 }
 
-/// For 90 s, no replica can confirm the pause of a job that would be long overdue without it.
+/// For 90 s, no replica can confirm the pause of a job that would be long overdue without that pause.
 pub(crate) fn paused_job_and_then_short_outage(service: &mut Service) {
     run(&service.site, "dynamo-elector jobs billing pause invoices --reason maintenance").ok();
-    service.wait_until("the pause", |it| it.total("scheduled_job_paused") > 0.0);
-    service.hold(10 * MINUTE);
+    service.wait_until("the pause", |live| live.total(PAUSED_JOBS) > 0.0);
+    service.record_for(10 * MINUTE);
 
     service.begin_outage();
-    service.hold(90);
+    service.record_for(90);
 
     service.site.aws.fail(|_| None);
-    service.wait_until("the pause", |it| it.total("scheduled_job_paused") > 0.0);
-    service.hold(6 * MINUTE);
+    service.wait_until("the pause", |live| live.total(PAUSED_JOBS) > 0.0);
+    service.record_for(6 * MINUTE);
 }
 
-/// Two of its restarts are real, because a group of shards needs two crashes to see a loop.
+/// The first two restarts are real, because a group of shards needs two crashes to detect a loop.
 pub(crate) fn one_replica_keeps_crashing(service: &mut Service) {
-    let [bad, _] = service.worker_and_other();
-    service.kill(bad);
+    let crashing = service.wait_for_roles().active;
+    service.kill(crashing);
 
-    let mut life = 0..0;
-    for backoff in &BACKOFF[..2] {
-        service.work(*backoff);
-        service.start(bad, "");
-        service.hold(20);
-        life = service.now() - 20..service.now();
-        service.kill(bad);
+    let (real_restarts, replayed_restarts) = BACKOFF.split_at(2);
+    let mut last_life = 0..0;
+    for backoff in real_restarts {
+        service.work_for(*backoff);
+        service.start(crashing);
+        let started_at = service.now();
+        service.record_for(20);
+        last_life = started_at..service.now();
+        service.kill(crashing);
     }
-    for backoff in &BACKOFF[2..] {
-        service.work(*backoff);
-        service.relive(&life, &[bad]);
+
+    for backoff in replayed_restarts {
+        service.work_for(*backoff);
+        service.replay(&last_life, &[crashing]);
     }
 }
 
-/// The bad replica has the work first.
+/// `web-1` has all the work when its check begins to fail.
 pub(crate) fn work_fails_on_one_replica(service: &mut Service) {
     service.stop_all();
-    service.start("web-1", "--check 'test ! -e sick' --check-every 1s --check-failures 1");
-    service.work(15);
-    service.start("web-2", "");
+    service.start_with("web-1", "--check 'test ! -e sick' --check-every 1s --check-failures 1");
+    service.work_for(15);
+    service.start("web-2");
 
-    let (metric, all) = service.work_metric();
+    let metric = service.work_metric();
+    let all_work = service.all_work();
     service.site.aws.write("sick", "");
-    service.wait_until("the takeover", |it| it.value("web-2", metric) >= all && it.value("web-1", metric) < 1.0);
-    service.work(12 * MINUTE);
+    service.wait_until("the takeover", |live| {
+        live.value("web-2", metric) >= all_work && live.value("web-1", metric) < 1.0
+    });
+    service.work_for(12 * MINUTE);
 }
 
 pub(crate) fn one_replica_is_denied(service: &mut Service) {
-    let [_, bad] = service.worker_and_other();
+    let denied = service.wait_for_roles().other;
     service.has_faults = true;
-    service.site.aws.rule(move |call| call.signer != bad);
-    service.wait_until("the loss of its shard", |it| it.value(bad, OWNED) < 1.0);
+    service.site.aws.rule(move |call| call.signer != denied);
+
+    service.wait_until("the loss of the denied replica's shard", |live| live.value(denied, SHARDS_OWNED) < 1.0);
     service.wait_for_work();
-    service.fail_requests();
+    service.record_failing_requests();
 }
 
 pub(crate) fn last_standby_is_gone(service: &mut Service) {
-    let [_, standby] = service.worker_and_other();
+    let standby = service.wait_for_roles().other;
     service.stop(standby);
-    service.work(INCIDENT);
+    service.work_for(INCIDENT);
 }
 
+/// An operator pauses the work for 20 minutes, and deploys in the middle of the pause.
 pub(crate) fn planned_pause(service: &mut Service) {
     service.pause();
-    service.hold(10 * MINUTE);
-    service.deploy("");
-    service.wait_until("the pause", |it| it.total(OPERATOR_PAUSED) >= 2.0);
-    service.hold(10 * MINUTE);
-    service.instruct("resume");
-    service.hold(5);
-    service.work(6 * MINUTE);
+    service.record_for(10 * MINUTE);
+
+    service.redeploy();
+    service.wait_until("the pause", |live| live.total(OPERATOR_PAUSED) >= BOTH_REPLICAS);
+    service.record_for(10 * MINUTE);
+
+    service.request_resume();
+    service.record_for(5);
+    service.work_for(6 * MINUTE);
 }
 
 pub(crate) fn forgotten_pause(service: &mut Service) {
     service.pause();
-    service.hold(62 * MINUTE);
+    service.record_for(62 * MINUTE);
 }
 
-/// New replicas have new addresses, and start before the old ones stop.
+/// New replicas have new addresses, and start before the old replicas stop.
 pub(crate) fn rolling_deploy(service: &mut Service) {
-    for (old, new) in service.worker_and_other().into_iter().zip(["web-3", "web-4"]) {
-        service.start(new, "");
-        service.work(20);
+    let roles = service.wait_for_roles();
+    for (old, new) in [(roles.active, "web-3"), (roles.other, "web-4")] {
+        service.start(new);
+        service.work_for(20);
         service.stop(old);
-        service.hold(2);
-        service.work(25);
+        service.record_for(2);
+        service.work_for(25);
     }
-    service.work(INCIDENT);
+    service.work_for(INCIDENT);
 }
 
-/// The old replicas stop before the new ones start.
+/// The old replicas stop before the new replicas start.
 pub(crate) fn deploy_with_a_gap(service: &mut Service) {
     service.stop_all();
-    service.hold(90);
-    service.deploy("");
-    service.work(INCIDENT);
+    service.record_for(90);
+    service.redeploy();
+    service.work_for(INCIDENT);
 }
 
 /// A machine dies, and is back after two minutes.
 pub(crate) fn failover(service: &mut Service) {
-    let [dying, _] = service.worker_and_other();
+    let dying = service.wait_for_roles().active;
     service.site.crash(dying);
-    service.hold(13);
-    service.work(2 * MINUTE);
-    service.start(dying, "");
-    service.work(INCIDENT);
+    service.record_for(13);
+    service.work_for(2 * MINUTE);
+
+    service.start(dying);
+    service.work_for(INCIDENT);
 }
 
-/// A service of one replica has two while it is deployed.
+/// A service of one replica has two replicas while it is deployed.
 pub(crate) fn only_replica_is_deployed(service: &mut Service) {
-    service.start("web-2", "");
-    service.work(6 * MINUTE);
+    service.start("web-2");
+    service.work_for(6 * MINUTE);
     service.stop("web-1");
-    service.work(INCIDENT);
+    service.work_for(INCIDENT);
 }
