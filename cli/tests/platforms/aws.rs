@@ -1,4 +1,4 @@
-//! CloudFormation, the walk-through and the definitions for ECS, and the Terraform module, on MiniStack.
+//! The CloudFormation template, the Terraform module, and the walk-through and task definitions for ECS, on MiniStack.
 
 use std::process::Command;
 
@@ -7,26 +7,37 @@ use serde_json::{Value, json};
 
 use crate::{repository, script};
 
+/// Runs `scripts/aws` in namespaces without a network. Returns the resources that `scripts/resources.py` then finds.
+fn apply_templates() -> Value {
+    let variables = std::env::vars().filter(|(name, _)| name.starts_with("PLATFORMS_") || name == "PATH");
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child", "--mount-proc"]);
+    command.arg(script("aws")).current_dir(repository()).env_clear().envs(variables);
+    serde_json::from_str(&finish(command).ok().stdout).unwrap()
+}
+
+/// The manual's stack creates the table `locks`. A second stack with alarms uses the existing table `third`. The
+/// Terraform module creates the table `other`.
 #[test]
 #[ignore = "needs .ci/platforms"]
 fn cloudformation_and_terraform_make_the_same_and_ecs_takes_the_definitions() {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child", "--mount-proc"]);
-    let settings = std::env::vars().filter(|(name, _)| name.starts_with("PLATFORMS_") || name == "PATH");
-    command.arg(script("aws")).current_dir(repository()).env_clear().envs(settings);
-    let made: Value = serde_json::from_str(&finish(command).ok().stdout).unwrap();
-    assert_eq!((&made["service"], made["definitions"].as_array().unwrap().len()), (&json!("ACTIVE"), 4));
+    let created = apply_templates();
+
+    // The walk-through registers one task definition, and the script registers three more.
+    assert_eq!(created["service"], "ACTIVE");
+    assert_eq!(created["definitions"].as_array().unwrap().len(), 4, "{}", created["definitions"]);
 
     // MiniStack would create an existing table again, which AWS refuses. So the second stack must not try.
-    assert_eq!(made["tables"], json!([1, 0]));
+    assert_eq!(created["tables"], json!([1, 0]), "the number of tables in each stack");
 
-    let stack = &made["cloudformation"];
+    let stack = &created["cloudformation"];
     assert_eq!(stack["role"], json!(["third-candidate", "third-scheduler", "third-shard-member"]));
     for alarm in ["no-leader", "work-failing", "paused", "job-failing"] {
         let metric = stack["alarms"][format!("third-nightly-billing-{alarm}")][0].as_str().unwrap();
-        assert!(stack["filters"][metric].is_string(), "{metric}");
+        assert!(stack["filters"][metric].is_string(), "no filter produces the metric {metric} of the alarm {alarm}");
     }
-    // The manual has made the table `locks`, the stack with alarms uses `third`, and the module has made `other`.
-    let module: Value = serde_json::from_str(&made["terraform"].to_string().replace("other", "third")).unwrap();
+
+    // The module's resources differ from the second stack's only in the name of the table.
+    let module: Value = serde_json::from_str(&created["terraform"].to_string().replace("other", "third")).unwrap();
     assert_eq!(module, *stack);
 }

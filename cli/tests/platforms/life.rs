@@ -1,11 +1,21 @@
-//! What each template goes through on each platform.
+//! The life cycle that each template goes through on each platform.
 
 use std::time::{Duration, Instant};
 
-use crate::site::{Report, Site, now};
-use crate::tell;
+use crate::print_measurement;
+use crate::site::{Partition, Report, Site, uptime};
 
-/// A crontab whose job reports as the work `reloaded`.
+/// The releases of the application. The worker of the second release ignores SIGTERM.
+pub(crate) const FIRST_RELEASE: u32 = 1;
+pub(crate) const SECOND_RELEASE: u32 = 2;
+
+/// The number of replicas in each template.
+pub(crate) const REPLICAS: usize = 2;
+
+/// The number of shards in the template for shards.
+const SHARDS: usize = 16;
+
+/// A crontab whose job reports its work under the name `reloaded`.
 pub(crate) const NEW_CRONTAB: &str = "* * * * * * * JOB=reloaded /app/worker 10";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,65 +29,91 @@ pub(crate) enum Template {
 impl Template {
     pub(crate) const ALL: [Self; 4] = [Self::Worker, Self::Cron, Self::Shards, Self::Sidecar];
 
-    /// That of `packaging/`, for all but the worker.
-    pub(crate) fn folder(self) -> String {
-        format!("{self:?}").to_lowercase()
+    /// The template's name, which is also its folder in `packaging/`. The worker has no folder.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Worker => "worker",
+            Self::Cron => "cron",
+            Self::Shards => "shards",
+            Self::Sidecar => "sidecar",
+        }
     }
 
-    pub(crate) fn works(self) -> usize {
-        if self == Self::Shards { 16 } else { 1 }
+    /// How many units of work report to the journal: each shard, or only the leader.
+    fn work_units(self) -> usize {
+        if self == Self::Shards { SHARDS } else { 1 }
     }
 }
 
-/// Two replicas of a template.
+/// The replicas of a template on a platform.
 pub(crate) trait Replicas {
-    /// Starts this release, in the place of an earlier one. Returns when the platform is content.
+    /// Starts a release, which replaces any earlier release. Returns when the platform considers the rollout complete.
     fn deploy(&mut self, release: u32);
-    /// Sends SIGKILL to `dynamo-elector` on this host. The platform starts it again.
+    /// Sends SIGKILL to `dynamo-elector` on this host. The platform then restarts the replica.
     fn kill(&mut self, host: &str);
-    /// Puts [`NEW_CRONTAB`] in force.
+    /// Makes each replica load [`NEW_CRONTAB`].
     fn reload(&self);
-    /// Returns when nothing runs.
+    /// Stops all replicas, and returns when they have ended.
     fn stop(&mut self);
 }
 
-/// Start, rollout, `kill -9`, a cut from the table, a reload and a stop. Returns the time without work after the kill.
-pub(crate) fn live(template: Template, site: &Site, replicas: &mut impl Replicas) -> Duration {
-    let works = template.works();
-    replicas.deploy(1);
-    site.wait_for("the first release", works, |_| true);
+/// Takes the replicas through a start, a rollout, `kill -9`, a network partition, a reload and a stop. Returns the time
+/// without work after the kill.
+pub(crate) fn run_life_cycle(template: Template, site: &Site, replicas: &mut impl Replicas) -> Duration {
+    let work_units = template.work_units();
+    replicas.deploy(FIRST_RELEASE);
+    site.wait_for_reports("the first release", work_units, |_| true);
 
-    let (began, started) = (now(), Instant::now());
-    replicas.deploy(2);
-    let before = site.wait_for("the second release", works, |report| report.release == 2);
-    tell(&format!("rollout in {:.1?}, at most {:?} without work", started.elapsed(), site.longest_gap_since(began)));
+    let rollout_at = uptime();
+    let rollout = Instant::now();
+    replicas.deploy(SECOND_RELEASE);
+    let before_kill =
+        site.wait_for_reports("the second release", work_units, |report| report.release == SECOND_RELEASE);
+    let length = rollout.elapsed();
+    print_measurement(&format!(
+        "rollout in {length:.1?}, at most {:?} without work",
+        site.longest_gap_since(rollout_at)
+    ));
 
-    let began = now();
-    let victim = &before[0].host;
-    replicas.kill(victim);
-    let has_ended = |old: &Report, new: &Report| old.host == *victim && old.work == new.work && old.token == new.token;
-    let before = site.wait_for("new terms", works, |new| !before.iter().any(|old| has_ended(old, new)));
-    let failover = site.longest_gap_since(began);
-    tell(&format!("kill -9, {failover:?} without work"));
+    let killed_at = uptime();
+    let killed_host = &before_kill[0].host;
+    replicas.kill(killed_host);
+    let is_of_killed_term = |report: &Report| {
+        let mut killed_terms = before_kill.iter().filter(|old| old.host == *killed_host);
+        killed_terms.any(|old| old.work == report.work && old.fencing_token == report.fencing_token)
+    };
+    let after_kill = site.wait_for_reports("new terms", work_units, |report| !is_of_killed_term(report));
+    let failover = site.longest_gap_since(killed_at);
+    print_measurement(&format!("kill -9, {failover:?} without work"));
 
-    let (began, victim) = (now(), before[0].origin);
-    site.cut(move |origin| origin == victim);
-    site.wait_for("the other replica", works, |report| report.origin != victim);
-    site.cut(|_| false);
-    tell(&format!("cut from the table, {:?} without work", site.longest_gap_since(began)));
+    let partitioned_at = uptime();
+    let partitioned = after_kill[0].origin;
+    site.set_partition(Partition::Replica(partitioned));
+    site.wait_for_reports("the other replica", work_units, |report| report.origin != partitioned);
+    site.set_partition(Partition::None);
+    print_measurement(&format!("cut from the table, {:?} without work", site.longest_gap_since(partitioned_at)));
 
     if template == Template::Cron {
         replicas.reload();
-        site.wait_for("the new job", 1, |report| report.work == "reloaded");
+        site.wait_for_report("the new job", |report| report.work == "reloaded");
     }
 
-    let started = Instant::now();
+    let stop = Instant::now();
     replicas.stop();
-    tell(&format!("stop in {:.1?}", started.elapsed()));
-    site.assert_sound();
-    // The platform has left time for the release, although the worker ignores SIGTERM. Each member has a record.
-    let listed = site.aws.table.run("list --all --json").ok().json();
-    let released = listed["records"].as_array().unwrap().iter().filter(|record| record["state"] == "released");
-    assert!(released.count() >= if template == Template::Shards { 2 } else { 1 }, "{listed}");
+    print_measurement(&format!("stop in {:.1?}", stop.elapsed()));
+
+    site.assert_no_overlap_or_denial();
+    assert_leases_were_released(template, site);
     failover
+}
+
+/// Checks that the platform has left time for the release of the leases, although the worker ignores SIGTERM.
+#[track_caller]
+fn assert_leases_were_released(template: Template, site: &Site) {
+    // An election has one lease, whereas each member of a group of shards has its own.
+    let leases = if template == Template::Shards { REPLICAS } else { 1 };
+
+    let listed = site.aws.table.run("list --all --json").ok().json();
+    let released = listed["records"].as_array().unwrap().iter().filter(|record| record["state"] == "released").count();
+    assert!(released >= leases, "{released} of {leases} leases were released: {listed}");
 }

@@ -1,6 +1,7 @@
-//! The templates of `packaging/` on real systemd, Docker and Kubernetes, and those for AWS on MiniStack.
+//! The templates of `packaging/` on real systemd, Docker and Kubernetes, and the templates for AWS on MiniStack.
 //!
-//! `.ci/platforms` installs them, and runs these tests as root. All that manages a machine runs in a [`machine`].
+//! `.ci/platforms` installs these platforms, and runs the tests as root. systemd, Docker and the kubelet run only in a
+//! [`machine`], so that they can't change the host.
 //!
 //! The tests print how long each step has taken. They check only what holds on a busy host too.
 
@@ -15,20 +16,23 @@ mod machine;
 mod site;
 mod systemd;
 
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// For what takes seconds on an idle host. Several machines share its processors.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// The limit of each wait. A step takes seconds on an idle host, but several machines share the host's processors.
+const WAIT_LIMIT: Duration = Duration::from_secs(300);
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// Reads a file of the repository.
 fn read(file: &str) -> String {
     std::fs::read_to_string(repository().join(file)).unwrap()
 }
 
+/// The path of a file in `scripts/`. The scripts need the variables that `.ci/platforms` sets.
 fn script(name: &str) -> PathBuf {
     assert!(std::env::var_os("PLATFORMS_DEBIAN").is_some(), "start these tests with .ci/platforms");
     repository().join("cli/tests/platforms/scripts").join(name)
@@ -36,20 +40,22 @@ fn script(name: &str) -> PathBuf {
 
 #[track_caller]
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let asked = Instant::now();
+        let asked_at = Instant::now();
         if condition() {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}: not in time");
-        // A question that starts a process must leave the processor to those that it waits for.
-        std::thread::sleep((5 * asked.elapsed()).clamp(Duration::from_millis(50), Duration::from_secs(2)));
+        assert!(started_at.elapsed() < WAIT_LIMIT, "{what}: not in time");
+
+        // A condition may start a process. The pause grows with that cost, which leaves the processors to the platform.
+        let pause = (5 * asked_at.elapsed()).clamp(Duration::from_millis(50), Duration::from_secs(2));
+        std::thread::sleep(pause);
     }
 }
 
-/// Does each case in a thread with its name.
-fn side_by_side<T: std::fmt::Debug + Send>(platform: &str, cases: impl IntoIterator<Item = T>, run: impl Fn(T) + Sync) {
+/// Runs each case in a thread that is named after the platform and the case.
+fn run_concurrently<T: Debug + Send>(platform: &str, cases: impl IntoIterator<Item = T>, run: impl Fn(T) + Sync) {
     std::thread::scope(|scope| {
         for case in cases {
             let thread = std::thread::Builder::new().name(format!("{platform}, {case:?}"));
@@ -58,6 +64,7 @@ fn side_by_side<T: std::fmt::Debug + Send>(platform: &str, cases: impl IntoItera
     });
 }
 
-fn tell(text: &str) {
+/// Prints a measurement after the name of the current test or case.
+fn print_measurement(text: &str) {
     println!("{}: {text}", std::thread::current().name().unwrap());
 }

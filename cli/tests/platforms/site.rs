@@ -1,4 +1,5 @@
-//! What the replicas of one deployment can reach: a table under the policies of the templates' role, and a journal.
+//! The two services that the replicas of a deployment can reach: a table that enforces the policies of the templates'
+//! role, and a journal to which the replicas report their work.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,44 +17,68 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::wait_until;
 
+/// The name of the election in the templates.
 pub(crate) const NAME: &str = "nightly-billing";
 
-/// Tells replicas apart on the network: the number of their network, and their address.
-pub(crate) type Origin = (usize, IpAddr);
+/// The address of the table and the journal in each network namespace.
+const SITE_ADDRESS: &str = "10.99.0.1";
 
-/// One line of `app/journal`. Times are since the start of the kernel.
+/// Identifies the replica that has opened a connection. Replicas in different networks can have the same address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Origin {
+    network: usize,
+    address: IpAddr,
+}
+
+/// A line that `app/journal` has sent. The replica was allowed to work at some moment between `before` and `after`,
+/// which are values of [`uptime`].
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
-    /// `leader`, or a shard.
+    /// The unit of work: `leader`, or the name of a shard or a job.
     pub(crate) work: String,
-    pub(crate) token: u64,
+    pub(crate) fencing_token: u64,
     pub(crate) before: Duration,
     pub(crate) after: Duration,
     pub(crate) host: String,
+    /// The release of the application.
     pub(crate) release: u32,
     pub(crate) origin: Origin,
 }
 
+/// The state that the test shares with the threads that serve connections.
 #[derive(Default)]
 struct Shared {
     reports: Vec<Report>,
-    is_over: bool,
-    is_cut: Option<Box<dyn Fn(Origin) -> bool + Send>>,
+    has_test_ended: bool,
+    partition: Partition,
+}
+
+/// Which replicas can't reach the table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Partition {
+    #[default]
+    None,
+    Replica(Origin),
+    AllReplicas,
 }
 
 pub(crate) struct Site {
     pub(crate) aws: Aws,
+    /// The number of networks in which the site listens.
     networks: AtomicUsize,
     shared: Arc<Mutex<Shared>>,
 }
 
-pub(crate) fn now() -> Duration {
-    time(std::fs::read_to_string("/proc/uptime").unwrap().split(' ').next().unwrap()).unwrap()
+/// The time since the start of the kernel, which all machines and containers share.
+pub(crate) fn uptime() -> Duration {
+    let text = std::fs::read_to_string("/proc/uptime").unwrap();
+    parse_uptime(text.split(' ').next().unwrap()).unwrap()
 }
 
-/// From seconds with two decimals.
-fn time(text: &str) -> Option<Duration> {
-    Some(Duration::from_millis(10 * text.replace('.', "").parse::<u64>().ok()?))
+/// Parses seconds with two decimals.
+fn parse_uptime(text: &str) -> Option<Duration> {
+    let hundredths: u64 = text.replace('.', "").parse().ok()?;
+    Some(Duration::from_millis(10 * hundredths))
 }
 
 impl Site {
@@ -63,32 +88,31 @@ impl Site {
         Self { aws, networks: AtomicUsize::new(0), shared: Arc::default() }
     }
 
-    /// Listens in this network. Returns the variables with which a replica there finds table and journal.
-    pub(crate) fn open(&self, network: &Path) -> Vec<(&'static str, String)> {
-        let network = std::fs::File::open(network).unwrap();
-        // A socket stays in the network of the thread that has made it.
-        let listen = spawn(move || {
-            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
-            [(); 2].map(|()| TcpListener::bind("10.99.0.1:0").unwrap())
+    /// Serves the table and the journal in a network namespace. Returns the environment variables with which a replica
+    /// in that namespace finds them.
+    pub(crate) fn listen_in(&self, namespace: &Path) -> Vec<(&'static str, String)> {
+        let namespace = std::fs::File::open(namespace).unwrap();
+        // A socket stays in the network namespace of the thread that has created it.
+        let binding = spawn(move || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+            let bind = || TcpListener::bind((SITE_ADDRESS, 0)).unwrap();
+            (bind(), bind())
         });
-        let [table, journal] = listen.join().unwrap();
-        let [port, journal_port] = [&table, &journal].map(|listener| listener.local_addr().unwrap().port());
-        let (number, store) = (self.networks.fetch_add(1, Ordering::Relaxed), self.aws.port);
-        self.accept(table, number, move |shared, client, origin| {
-            let Ok(store) = TcpStream::connect(("127.0.0.1", store)) else { return };
-            _ = [&client, &store].map(|stream| stream.set_nodelay(true));
-            std::thread::scope(|scope| {
-                scope.spawn(|| forward(shared, origin, &client, &store));
-                forward(shared, origin, &store, &client);
-            });
-        });
-        self.accept(journal, number, |shared, client, origin| {
+        let (table, journal) = binding.join().unwrap();
+        let table_port = table.local_addr().unwrap().port();
+        let journal_port = journal.local_addr().unwrap().port();
+
+        let network = self.networks.fetch_add(1, Ordering::Relaxed);
+        let store_port = self.aws.port;
+        self.accept(table, network, move |shared, client, origin| proxy_to_store(shared, &client, origin, store_port));
+        self.accept(journal, network, |shared, client, origin| {
             for line in BufReader::new(client).lines().map_while(Result::ok) {
                 shared.lock().unwrap().reports.extend(Report::parse(&line, origin));
             }
         });
+
         vec![
-            ("AWS_ENDPOINT_URL", format!("http://10.99.0.1:{port}")),
+            ("AWS_ENDPOINT_URL", format!("http://{SITE_ADDRESS}:{table_port}")),
             ("AWS_EC2_METADATA_DISABLED", "true".to_owned()),
             ("AWS_ACCESS_KEY_ID", "test".to_owned()),
             ("AWS_SECRET_ACCESS_KEY", "test".to_owned()),
@@ -97,101 +121,162 @@ impl Site {
         ]
     }
 
+    /// Serves each connection in a thread of its own, until the test ends.
     fn accept(
         &self,
         listener: TcpListener,
-        number: usize,
+        network: usize,
         serve: impl Fn(&Mutex<Shared>, TcpStream, Origin) + Copy + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
         spawn(move || {
-            // Pods may outlast their test, and another test may then have the port of its table.
+            // Pods may outlast their test, and the table of another test may then have the same port.
             while let Ok((client, address)) = listener.accept()
-                && !shared.lock().unwrap().is_over
+                && !shared.lock().unwrap().has_test_ended
             {
                 let shared = Arc::clone(&shared);
-                spawn(move || serve(&shared, client, (number, address.ip())));
+                let origin = Origin { network, address: address.ip() };
+                spawn(move || serve(&shared, client, origin));
             }
         });
     }
 
-    /// These replicas get no response from the table, until the next call.
-    pub(crate) fn cut(&self, is_cut: impl Fn(Origin) -> bool + Send + 'static) {
-        self.shared.lock().unwrap().is_cut = Some(Box::new(is_cut));
+    pub(crate) fn set_partition(&self, partition: Partition) {
+        self.shared.lock().unwrap().partition = partition;
     }
 
-    /// The reports of each work, in the order of time.
+    /// The reports for each unit of work, in the order of time.
     pub(crate) fn reports_since(&self, time: Duration) -> BTreeMap<String, Vec<Report>> {
-        let mut works = BTreeMap::<_, Vec<_>>::new();
+        let mut by_work = BTreeMap::<_, Vec<_>>::new();
         for report in self.shared.lock().unwrap().reports.iter().filter(|report| report.before >= time) {
-            works.entry(report.work.clone()).or_default().push(report.clone());
+            by_work.entry(report.work.clone()).or_default().push(report.clone());
         }
-        works.values_mut().for_each(|reports| reports.sort_by_key(|report| report.before));
-        works
+        for reports in by_work.values_mut() {
+            reports.sort_by_key(|report| report.before);
+        }
+        by_work
     }
 
-    /// Waits until so many works have reported from now on, and the latest report of each is as wanted. Returns those.
+    /// Waits until `work_units` units of work each have a new report, and the latest report of each is wanted. Returns
+    /// those latest reports.
     #[track_caller]
-    pub(crate) fn wait_for(&self, what: &str, works: usize, is_wanted: impl Fn(&Report) -> bool) -> Vec<Report> {
-        let (began, mut latest, mut seen) = (now(), BTreeMap::new(), 0);
+    pub(crate) fn wait_for_reports(
+        &self,
+        what: &str,
+        work_units: usize,
+        is_wanted: impl Fn(&Report) -> bool,
+    ) -> Vec<Report> {
+        let began_at = uptime();
+        let mut latest = BTreeMap::new();
+        let mut seen = 0;
+
         wait_until(what, || {
             let reports = &self.shared.lock().unwrap().reports;
-            let new = reports[seen..].iter().filter(|report| report.before > began);
-            latest.extend(new.map(|report| (report.work.clone(), report.clone())));
+            for report in reports[seen..].iter().filter(|report| report.before > began_at) {
+                latest.insert(report.work.clone(), report.clone());
+            }
             seen = reports.len();
-            latest.values().filter(|report| is_wanted(report)).count() >= works
+            latest.values().filter(|report| is_wanted(report)).count() >= work_units
         });
+
         latest.into_values().filter(is_wanted).collect()
     }
 
-    /// The longest pause of any work before a term that has begun since this time.
-    pub(crate) fn longest_gap_since(&self, time: Duration) -> Duration {
-        let works = self.reports_since(Duration::ZERO);
-        let moves = works
-            .values()
-            .flat_map(|reports| reports.windows(2))
-            .filter(|pair| pair[0].token != pair[1].token && pair[1].before >= time);
-        moves.map(|pair| pair[1].after.saturating_sub(pair[0].before)).max().unwrap_or_default()
+    /// Waits for a new report that is wanted, and returns it.
+    #[track_caller]
+    pub(crate) fn wait_for_report(&self, what: &str, is_wanted: impl Fn(&Report) -> bool) -> Report {
+        self.wait_for_reports(what, 1, is_wanted).remove(0)
     }
 
-    /// No work was done in two terms at one time, and the role was enough for all.
-    pub(crate) fn assert_sound(&self) {
-        let works = self.reports_since(Duration::ZERO);
-        assert!(!works.is_empty());
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
-        for reports in works.values() {
-            assert_exclusive(&terms(reports.iter().map(|report| {
-                let (from, until) = (millis(report.after), millis(report.before));
-                Hold { holder: &report.host, token: Some(report.token), from, until }
-            })));
+    /// Waits for any new report, and returns it.
+    #[track_caller]
+    pub(crate) fn wait_for_work(&self, what: &str) -> Report {
+        self.wait_for_report(what, |_| true)
+    }
+
+    /// The longest gap between two terms of any unit of work. Only terms that have begun since `time` count.
+    pub(crate) fn longest_gap_since(&self, time: Duration) -> Duration {
+        let mut longest = Duration::ZERO;
+        for reports in self.reports_since(Duration::ZERO).values() {
+            for (last, next) in reports.iter().zip(&reports[1..]) {
+                if last.fencing_token != next.fencing_token && next.before >= time {
+                    longest = longest.max(next.after.saturating_sub(last.before));
+                }
+            }
         }
-        assert_eq!(self.aws.denied(), [""; 0]);
+        longest
+    }
+
+    /// Checks that no two terms of a unit of work have overlapped, and that the role has allowed each request.
+    #[track_caller]
+    pub(crate) fn assert_no_overlap_or_denial(&self) {
+        let by_work = self.reports_since(Duration::ZERO);
+        assert!(!by_work.is_empty(), "no replica has reported any work");
+        for reports in by_work.values() {
+            assert_exclusive(&terms(reports.iter().map(Report::hold)));
+        }
+
+        let denied = self.aws.denied();
+        assert!(denied.is_empty(), "the role of the templates does not allow {denied:?}");
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
         if let Ok(mut shared) = self.shared.lock() {
-            shared.is_over = true;
+            shared.has_test_ended = true;
         }
     }
 }
 
 impl Report {
-    /// `None` for the start of a line, whose writer was killed.
+    /// Returns `None` for an incomplete line, whose writer was killed.
     fn parse(line: &str, origin: Origin) -> Option<Self> {
-        let [work, token, before, after, host, release] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-        let (token, release) = (token.parse().ok()?, release.parse().ok()?);
-        let (work, host) = (work.to_owned(), host.to_owned());
-        Some(Self { work, token, before: time(before)?, after: time(after)?, host, release, origin })
+        let words: Vec<&str> = line.split(' ').collect();
+        let [work, fencing_token, before, after, host, release] = words[..] else { return None };
+        Some(Self {
+            work: work.to_owned(),
+            fencing_token: fencing_token.parse().ok()?,
+            before: parse_uptime(before)?,
+            after: parse_uptime(after)?,
+            host: host.to_owned(),
+            release: release.parse().ok()?,
+            origin,
+        })
+    }
+
+    /// What the report proves: the term had begun by `after`, and had not ended at `before`.
+    fn hold(&self) -> Hold<&str> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
+        Hold {
+            holder: &self.host,
+            token: Some(self.fencing_token),
+            from: millis(self.after),
+            until: millis(self.before),
+        }
     }
 }
 
-/// Copies one direction of a connection. After a cut it loses all, as a firewall does that drops packets.
+/// Connects a replica to the store, which listens on the host's loopback address.
+fn proxy_to_store(shared: &Mutex<Shared>, client: &TcpStream, origin: Origin, store_port: u16) {
+    let Ok(store) = TcpStream::connect(("127.0.0.1", store_port)) else { return };
+    _ = client.set_nodelay(true);
+    _ = store.set_nodelay(true);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| forward(shared, origin, client, &store));
+        forward(shared, origin, &store, client);
+    });
+}
+
+/// Copies one direction of a connection. Once a partition has hit that direction, all further bytes are lost, as behind
+/// a firewall that drops packets.
 fn forward(shared: &Mutex<Shared>, origin: Origin, mut from: &TcpStream, mut to: &TcpStream) {
-    let (mut bytes, mut is_lost) = ([0; 4_096], false);
+    let mut bytes = [0; 4_096];
+    let mut is_lost = false;
     while let Ok(length @ 1..) = from.read(&mut bytes) {
-        is_lost |= shared.lock().unwrap().is_cut.as_ref().is_some_and(|is_cut| is_cut(origin));
+        let partition = shared.lock().unwrap().partition;
+        is_lost |= partition == Partition::AllReplicas || partition == Partition::Replica(origin);
         if !is_lost && to.write_all(&bytes[..length]).is_err() {
             break;
         }

@@ -1,45 +1,58 @@
-//! The unit and its drop-ins, installed as their first lines say, on two machines.
+//! The systemd unit and its drop-ins on two machines, installed with the commands in their opening comments.
 
 use std::time::Duration;
 
-use crate::life::{NEW_CRONTAB, Replicas, Template, live};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks};
+
+use crate::life::{FIRST_RELEASE, NEW_CRONTAB, REPLICAS, Replicas, Template, run_life_cycle};
 use crate::machine::Machine;
 use crate::site::Site;
-use crate::{read, side_by_side, wait_until};
+use crate::{read, run_concurrently, wait_until};
 
 const UNIT: &str = "dynamo-elector@nightly-billing";
+const UNIT_FILE: &str = "packaging/dynamo-elector@.service";
+const CRONTAB_FILE: &str = "/etc/dynamo-elector/nightly-billing.crontab";
 const LEASE: Duration = Duration::from_secs(10);
 
 struct Units {
     template: Template,
-    machines: [Machine; 2],
+    machines: [Machine; REPLICAS],
 }
 
-/// The commands in the comment of a file.
-fn instructions(file: &str) -> String {
-    let commands = read(file).lines().filter_map(|line| line.strip_prefix("#     ")).collect::<Vec<_>>().join("\n");
-    format!("cd /repository\n{}", commands.replace("=REGION", "=eu-west-1"))
+/// Installs a unit or a drop-in by running the commands in the file's comment.
+fn install(machine: &Machine, file: &str) {
+    let text = read(file);
+    let commands: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("#     ")).collect();
+    let script = commands.join("\n").replace("=REGION", "=eu-west-1");
+    machine.run(&format!("cd /repository\n{script}"));
 }
 
-/// Gives all services of the machine the address of the table, and the number of the release.
+/// Gives all services of the machine the addresses of the table and the journal.
 fn connect(machine: &Machine, site: &Site) {
-    let variables = site.open(&machine.network("1")).into_iter().map(|(name, value)| format!("{name}={value}"));
-    machine.run(&format!("systemctl set-environment {}", variables.collect::<Vec<_>>().join(" ")));
+    let variables = site.listen_in(&machine.network());
+    let assignments: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    machine.run(&format!("systemctl set-environment {}", assignments.join(" ")));
+}
+
+fn unit_property(machine: &Machine, name: &str) -> String {
+    machine.run(&format!("systemctl show --value --property {name} {UNIT}"))
 }
 
 impl Replicas for Units {
     fn deploy(&mut self, release: u32) {
         for machine in &self.machines {
             machine.run(&format!("systemctl set-environment RELEASE={release}"));
-            if release > 1 {
-                machine.run(&format!("systemctl restart {UNIT}"));
-            } else {
-                machine.run("install -D -m 644 /app/crontab /etc/dynamo-elector/nightly-billing.crontab");
+
+            if release == FIRST_RELEASE {
+                machine.run(&format!("install -D -m 644 /app/crontab {CRONTAB_FILE}"));
                 if self.template != Template::Worker {
-                    machine.run(&instructions(&format!("packaging/{}/systemd.conf", self.template.folder())));
+                    install(machine, &format!("packaging/{}/systemd.conf", self.template.name()));
                 }
-                machine.run(&instructions("packaging/dynamo-elector@.service"));
+                install(machine, UNIT_FILE);
+            } else {
+                machine.run(&format!("systemctl restart {UNIT}"));
             }
+
             if self.template == Template::Sidecar {
                 machine.run("systemctl stop app || true; systemd-run --collect --unit app /app/service");
             }
@@ -53,62 +66,81 @@ impl Replicas for Units {
 
     fn reload(&self) {
         for machine in &self.machines {
-            machine.write("/etc/dynamo-elector/nightly-billing.crontab", NEW_CRONTAB);
+            machine.write(CRONTAB_FILE, NEW_CRONTAB);
             machine.run(&format!("systemctl reload {UNIT}"));
         }
     }
 
     fn stop(&mut self) {
-        self.machines.iter().for_each(|machine| _ = machine.run(&format!("systemctl stop --no-block {UNIT}")));
+        for machine in &self.machines {
+            machine.run(&format!("systemctl stop --no-block {UNIT}"));
+        }
         for machine in &self.machines {
             machine.run(&format!("systemctl stop {UNIT}"));
-            assert_ne!(machine.run(&format!("systemctl show --value --property Result {UNIT}")), "timeout");
+            assert_ne!(unit_property(machine, "Result"), "timeout");
         }
     }
 }
 
 impl Drop for Units {
     fn drop(&mut self) {
-        self.machines.iter().for_each(|machine| machine.explain("journalctl --lines 60 --output short-monotonic"));
+        for machine in &self.machines {
+            machine.print_on_failure("journalctl --lines 60 --output short-monotonic");
+        }
     }
 }
 
 #[test]
 #[ignore = "needs .ci/platforms"]
 fn each_unit_lives_on_systemd() {
-    side_by_side("systemd", Template::ALL, |template| {
+    run_concurrently("systemd", Template::ALL, |template| {
         let site = Site::new();
         let mut units = Units { template, machines: ["one", "two"].map(Machine::boot) };
-        units.machines.iter().for_each(|machine| connect(machine, &site));
-        let failover = live(template, &site, &mut units);
-        // A follower that waits out the lease needs three quarters of it or more.
-        assert!(template != Template::Worker || failover < LEASE * 3 / 4, "{failover:?}");
-        let warnings = format!("journalctl --quiet --priority warning --unit {UNIT} --identifier dynamo-elector");
-        let warnings: String = units.machines.iter().map(|machine| machine.run(&warnings)).collect();
-        assert!(warnings.contains(" WARN ") && !warnings.contains(" INFO "), "{warnings}");
+        for machine in &units.machines {
+            connect(machine, &site);
+        }
+
+        let failover = run_life_cycle(template, &site, &mut units);
+
+        // The lease of the killed leader must be released: waiting for its expiry takes at least 3/4 of a lease.
+        if template == Template::Worker {
+            assert_in_range("the time without work after the kill", failover, ..LEASE * 3 / 4);
+        }
+
+        // The journal must know the priority of each line of the log.
+        let query = format!("journalctl --quiet --priority warning --unit {UNIT} --identifier dynamo-elector");
+        let warnings: String = units.machines.iter().map(|machine| machine.run(&query)).collect();
+        assert_contains(&warnings, " WARN ");
+        assert_lacks(&warnings, " INFO ");
     });
 }
 
 #[test]
 #[ignore = "needs .ci/platforms"]
 fn unit_has_a_home_outlasts_errors_and_leaves_no_orphan() {
-    let (site, machine) = (Site::new(), Machine::boot("one"));
-    let show = |property| machine.run(&format!("systemctl show --value --property {property} {UNIT}"));
+    let site = Site::new();
+    let machine = Machine::boot("one");
     connect(&machine, &site);
-    machine.run("mv /app/worker /app/real");
-    machine.run(&instructions("packaging/dynamo-elector@.service"));
-    wait_until("a second try", || show("NRestarts") != "0");
-    assert!(["1", "2"].contains(&show("NRestarts").as_str()), "there is no pause after an error");
-    // The machine has no controller for memory, so nothing can run out of it.
-    assert_eq!(show("OOMPolicy"), "continue");
 
+    // The worker is missing, so the unit fails, and systemd restarts it after a pause.
+    machine.run("mv /app/worker /app/real");
+    install(&machine, UNIT_FILE);
+    wait_until("a restart", || unit_property(&machine, "NRestarts") != "0");
+    let restarts: u32 = unit_property(&machine, "NRestarts").parse().unwrap();
+    assert_in_range("the restarts, which need a pause between them", restarts, 1..=2);
+
+    // The machine has no memory controller, so the test can only read this setting.
+    assert_eq!(unit_property(&machine, "OOMPolicy"), "continue");
+
+    // The new worker writes to its home directory, and then works in a session of its own.
     machine.write("/app/new", "#!/bin/sh\nset -e\ntouch \"$HOME/.cache\"\nsetsid /app/real &\nwait\n");
     machine.run("chmod 755 /app/new; mv /app/new /app/worker");
-    let token = site.wait_for("a worker that can write to its home", 1, |_| true)[0].token;
-    // Neither the program nor its guard can end the worker then.
-    let main = show("MainPID");
-    machine.run(&format!("guard=$(pgrep --parent {main}); kill -STOP $guard; kill -KILL {main} $guard"));
-    site.wait_for("the next term", 1, |report| report.token > token);
-    site.wait_for("more work", 1, |report| report.token > token);
-    site.assert_sound();
+    let first_token = site.wait_for_work("a worker that can write to its home").fencing_token;
+
+    // The program and its guard die together, so only systemd can end the worker before the next term.
+    let main_pid = unit_property(&machine, "MainPID");
+    machine.run(&format!("guard=$(pgrep --parent {main_pid}); kill -STOP $guard; kill -KILL {main_pid} $guard"));
+    site.wait_for_report("the next term", |report| report.fencing_token > first_token);
+    site.wait_for_report("more work", |report| report.fencing_token > first_token);
+    site.assert_no_overlap_or_denial();
 }
