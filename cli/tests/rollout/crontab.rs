@@ -1,15 +1,16 @@
-//! `cron`.
+//! Both builds as schedulers of one crontab, with `cron`.
 
 use std::collections::BTreeSet;
 
+use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::{Place, wait_until};
 use jiff::Timestamp;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::fleet::{Fleet, Workload};
+use crate::fleet::{Build, Fleet, Workload};
 
-/// The jobs have no names, so both builds must derive the same ones.
+/// The jobs have no names, so both builds must derive the same names.
 const CRONTAB: &str = "
 @every 1s sh worker
 #: delivery=at-most-once catch-up=all overlap=queue
@@ -24,123 +25,181 @@ impl Workload for Crontab {
     fn arguments(&self) -> Vec<&str> {
         vec!["cron", "crontab", "--drain", "500ms"]
     }
-
-    fn journals(&self) -> Vec<String> {
-        vec!["journal".to_owned()]
-    }
 }
 
+/// A line that a job of [`CRONTAB`] has written.
 #[derive(Debug)]
 struct Run {
     job: String,
-    second: i64,
+    /// The time for which the run was scheduled, in seconds since 1970.
+    due: i64,
     attempt: u32,
-    token: i64,
-    is_released: bool,
+    fencing_token: i64,
+    build: Build,
 }
 
-fn run(line: &str) -> Run {
-    let [job, time, attempt, token, process] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-    Run {
-        job: job.to_owned(),
-        second: time.parse::<Timestamp>().unwrap().as_second(),
-        attempt: attempt.parse().unwrap(),
-        token: token.parse().unwrap(),
-        is_released: process.starts_with("released"),
+impl Run {
+    fn parse(line: &str) -> Self {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [job, due, attempt, fencing_token, process] = words[..] else { panic!("not a run: {line}") };
+        Self {
+            job: job.to_owned(),
+            due: unix_seconds(due),
+            attempt: attempt.parse().unwrap(),
+            fencing_token: fencing_token.parse().unwrap(),
+            build: if process.starts_with(Build::Released.name()) { Build::Released } else { Build::Current },
+        }
     }
 }
 
-/// The end of a term may interrupt one run of each job, which is then lost or repeated.
+fn unix_seconds(timestamp: &str) -> i64 {
+    timestamp.parse::<Timestamp>().unwrap().as_second()
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Delivery {
+    AtMostOnce,
+    AtLeastOnce,
+}
+
+/// Checks two consecutive runs of a job that is due each second. The end of a term may interrupt one run, which is then
+/// lost or repeated, depending on the delivery.
+#[track_caller]
+fn assert_follows(delivery: Delivery, run: &Run, next: &Run) {
+    let _case = case!(delivery, run, next);
+    assert_eq!(run.job, next.job, "the builds derive different names");
+    let ended_terms = next.fencing_token - run.fencing_token;
+    assert!(ended_terms >= 0, "the fencing token has fallen");
+
+    let lost_runs = next.due - run.due - 1;
+    match delivery {
+        Delivery::AtMostOnce => {
+            assert!(lost_runs >= 0, "a run was repeated");
+            assert!(lost_runs <= ended_terms, "{lost_runs} runs were lost at the ends of {ended_terms} terms");
+        }
+        Delivery::AtLeastOnce if next.due == run.due => {
+            assert!(ended_terms > 0, "a run was repeated within a term");
+            assert!(next.attempt > run.attempt, "a repeated run must count as a further attempt");
+        }
+        Delivery::AtLeastOnce => assert_eq!(lost_runs, 0, "runs were lost, or are out of order"),
+    }
+}
+
 #[test]
 fn two_builds_share_a_crontab() {
     let fleet = Fleet::new();
-    fleet.today.write("crontab", CRONTAB);
+    fleet.current.write("crontab", CRONTAB);
+
     fleet.roll_out_and_back(&Crontab);
-    for (file, is_repeatable) in [("at-most-once", false), ("at-least-once", true)] {
-        let runs: Vec<Run> = fleet.today.lines(file).iter().map(|line| run(line)).collect();
-        let mut changes = BTreeSet::new();
-        for (one, next) in runs.iter().zip(&runs[1..]) {
-            let (ends, lost) = (next.token - one.token, next.second - one.second - 1);
-            assert!(one.job == next.job && ends >= 0, "{one:?}, then {next:?}");
-            let is_repetition = is_repeatable && ends > 0 && one.second == next.second && one.attempt < next.attempt;
-            assert!(lost >= 0 || is_repetition, "twice: {one:?} and {next:?}");
-            assert!(lost <= if is_repeatable { 0 } else { ends }, "lost between {one:?} and {next:?}");
-            changes.insert((one.is_released, next.is_released));
+
+    for (file, delivery) in [("at-most-once", Delivery::AtMostOnce), ("at-least-once", Delivery::AtLeastOnce)] {
+        let runs: Vec<Run> = fleet.current.lines(file).iter().map(|line| Run::parse(line)).collect();
+        let mut replaced_builds = BTreeSet::new();
+        for (run, next) in runs.iter().zip(&runs[1..]) {
+            assert_follows(delivery, run, next);
+            if run.build != next.build {
+                replaced_builds.insert(run.build.name());
+            }
         }
-        assert!(changes.contains(&(true, false)) && changes.contains(&(false, true)), "{file}: {runs:?}");
+        assert_eq!(replaced_builds.len(), 2, "each build must have continued after the other in {file}: {runs:?}");
         println!("{file}: {} runs", runs.len());
     }
 }
 
-/// Runs fail, are cancelled and are missed, and a record moves, so that the optional fields are written too.
+/// Runs fail, are cancelled and are missed, and an edit moves a job's record, so that the optional fields are written
+/// too.
 #[test]
 fn each_build_goes_on_with_the_records_of_the_other() {
     let fleet = Fleet::new();
-    let (today, released) = (&fleet.today, &fleet.released);
-    let crontab = |edit: &str| {
-        let ticks = format!("#: catch-up=all overlap=queue\n@every 1s echo $JOB_SCHEDULED_AT >> ticks{edit}");
-        today
-            .write("crontab", &format!("{ticks}\n#: name=fails\n@every 1s exit 3\n#: name=hangs\n@every 1s sleep 100"));
-    };
-    for (round, (build, edit)) in
-        [(released, ""), (today, "; true"), (released, "; true"), (today, "; true")].into_iter().enumerate()
-    {
-        crontab(edit);
-        let (ticks, mut cron) = (today.lines("ticks").len(), build.cron(&["--drain", "1s", "--stop-timeout", "300ms"]));
-        wait_until("the jobs", || today.lines("ticks").len() > ticks + 4);
-        if round == 1 {
-            today.run("jobs e cancel hangs").ok();
+    let count_ticks = || fleet.current.lines("ticks").len();
+
+    for turn in 0..4 {
+        let _case = case!(turn);
+        // The first job has no name, so the edit of its command after the first turn changes its derived name.
+        let edit = if turn == 0 { "" } else { "; true" };
+        let crontab = format!(
+            "#: catch-up=all overlap=queue\n@every 1s echo $JOB_SCHEDULED_AT >> ticks{edit}\n\
+             #: name=fails\n@every 1s exit 3\n\
+             #: name=hangs\n@every 1s sleep 100"
+        );
+        fleet.current.write("crontab", &crontab);
+
+        let earlier_ticks = count_ticks();
+        let mut cron = fleet.place(Build::of_turn(turn)).cron(&["--drain", "1s", "--stop-timeout", "300ms"]);
+        wait_until("the jobs", || count_ticks() > earlier_ticks + 4);
+        if turn == 1 {
+            fleet.current.run("jobs e cancel hangs").ok();
         }
-        for reader in [today, released] {
-            let list: Value = serde_json::from_str(&reader.run("jobs e list --json").stdout).unwrap();
-            let jobs = list["jobs"].as_array().unwrap();
-            assert!(jobs.len() == 3 && jobs.iter().all(|job| job["error"].is_null()), "{list}");
-            assert!(
-                jobs[0]["runs"].as_u64().unwrap() >= ticks as u64 && jobs[1]["last_failure"] == "exit code 3",
-                "{list}"
-            );
-        }
+
+        assert_reads_all_records(&fleet.current, earlier_ticks);
+        assert_reads_all_records(&fleet.released, earlier_ticks);
         cron.signal(Signal::TERM);
         assert_eq!(cron.code(), 0);
     }
-    let seconds: Vec<i64> =
-        today.lines("ticks").iter().map(|due| due.parse::<Timestamp>().unwrap().as_second()).collect();
-    assert!(seconds.windows(2).all(|pair| pair[1] == pair[0] + 1), "lost or repeated: {seconds:?}");
-    println!("{} runs", seconds.len());
+
+    let due: Vec<i64> = fleet.current.lines("ticks").iter().map(|line| unix_seconds(line)).collect();
+    assert!(due.windows(2).all(|pair| pair[1] == pair[0] + 1), "runs were lost or repeated: {due:?}");
+    println!("{} runs", due.len());
 }
 
-/// The records have a run whose background work goes on, one whose work was stopped, and a pause that a guess has moved.
+/// Checks that a build can read the records of the three jobs, and that the first job still counts its earlier runs.
+#[track_caller]
+fn assert_reads_all_records(reader: &Place, earlier_runs: usize) {
+    let list: Value = serde_json::from_str(&reader.run("jobs e list --json").stdout).unwrap();
+    let jobs = list["jobs"].as_array().unwrap();
+    assert_eq!(jobs.len(), 3, "{list}");
+    for job in jobs {
+        assert_eq!(job["error"], Value::Null, "{list}");
+    }
+    assert!(jobs[0]["runs"].as_u64().unwrap() >= earlier_runs as u64, "fewer than {earlier_runs} runs: {list}");
+    assert_eq!(jobs[1]["last_failure"], "exit code 3", "{list}");
+}
+
+/// The records have a run whose background processes still work, and a run whose background processes were stopped.
+/// They also have a pause that the scheduler has moved to an edited job, by guessing that the job is the same.
 #[test]
 fn each_build_goes_on_with_background_work_and_guesses_of_the_other() {
-    for writer in 0..2 {
+    for writer in [Build::Current, Build::Released] {
+        let _case = case!(writer);
         let fleet = Fleet::new();
-        let builds = [&fleet.today, &fleet.released];
-        pass_on_background_work_and_guesses(builds[writer], builds[1 - writer]);
+        pass_on_background_work_and_guesses(fleet.place(writer), fleet.place(writer.other()));
     }
 }
 
 fn pass_on_background_work_and_guesses(writer: &Place, other: &Place) {
-    let crontab = |edit: u32| {
+    const BACKGROUND_JOB: usize = 0;
+    const EDITED_JOB: usize = 1;
+    let write_crontab = |version: u32| {
         let background = "#: name=background timeout=1500ms\n@every 1s echo >> ticks; sleep 100 &";
-        writer.write("crontab", &format!("{background}\n@every 1s true {edit}"));
+        writer.write("crontab", &format!("{background}\n@every 1s true {version}"));
     };
-    let list = |reader: &Place| reader.run("jobs e list --json").json()["jobs"].clone();
-    crontab(1);
+    let list_jobs = |reader: &Place| reader.run("jobs e list --json").json()["jobs"].clone();
+
+    write_crontab(1);
     let mut cron = writer.cron(&[]);
     wait_until("a stop", || writer.run("jobs e list").stdout.contains("background processes were stopped"));
-    writer.run(&format!("jobs e pause {} --reason test", list(writer)[1]["name"].as_str().unwrap())).ok();
-    crontab(2);
+
+    let derived_name = list_jobs(writer)[EDITED_JOB]["name"].as_str().unwrap().to_owned();
+    writer.run(&format!("jobs e pause {derived_name} --reason test")).ok();
+    write_crontab(2);
     cron.signal(Signal::HUP);
-    wait_until("the guess", || list(writer)[1]["condition"] == "silenced");
-    for build in [other, writer] {
+    wait_until("the pause of the edited job", || list_jobs(writer)[EDITED_JOB]["condition"] == "silenced");
+
+    for successor in [other, writer] {
         cron.signal(Signal::KILL);
         cron.ended();
-        let (before, ticks) = (list(writer), writer.lines("ticks").len());
-        cron = build.cron(&[]);
+        let before = list_jobs(writer);
+        let ticks = writer.lines("ticks").len();
+
+        cron = successor.cron(&[]);
         wait_until("the next leader", || writer.lines("ticks").len() > ticks + 2);
-        for jobs in [writer, other].map(list) {
-            assert!(jobs[0]["runs"].as_u64() > before[0]["runs"].as_u64() && jobs[0]["error"].is_null(), "{jobs}");
-            assert!(jobs[1]["runs"] == before[1]["runs"] && jobs[1]["paused"]["reason"] == "test", "{jobs}");
+
+        for jobs in [writer, other].map(list_jobs) {
+            let background = &jobs[BACKGROUND_JOB];
+            assert!(background["runs"].as_u64() > before[BACKGROUND_JOB]["runs"].as_u64(), "no new run: {jobs}");
+            assert_eq!(background["error"], Value::Null, "{jobs}");
+            assert_eq!(jobs[EDITED_JOB]["runs"], before[EDITED_JOB]["runs"], "the paused job has run: {jobs}");
+            assert_eq!(jobs[EDITED_JOB]["paused"]["reason"], "test", "{jobs}");
         }
     }
 }

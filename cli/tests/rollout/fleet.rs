@@ -1,4 +1,4 @@
-//! Processes of two builds on one table, which replace each other.
+//! Processes of two builds that share one table and replace each other.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -7,14 +7,45 @@ use dynamo_elector_rig::cli::{Place, Running, WORKER, built_program, wait_until}
 use dynamo_elector_rig::exclusion::{Hold, assert_exclusive, terms};
 use rustix::process::Signal;
 
-/// How a process gives way to the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Build {
+    /// The program of the last release.
+    Released,
+    /// The program of this tree.
+    Current,
+}
+
+impl Build {
+    pub(crate) const BOTH: [Self; 2] = [Self::Released, Self::Current];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Released => "released",
+            Self::Current => "current",
+        }
+    }
+
+    pub(crate) fn other(self) -> Self {
+        match self {
+            Self::Released => Self::Current,
+            Self::Current => Self::Released,
+        }
+    }
+
+    /// The builds take turns, and the released build has turn 0.
+    pub(crate) fn of_turn(turn: usize) -> Self {
+        Self::BOTH[turn % 2]
+    }
+}
+
+/// How a process gives way to its successor.
 #[derive(Debug, Clone, Copy)]
 enum End {
     Shutdown,
     Kill,
-    /// Its lease runs out. Then it resumes beside its successor.
+    /// The process is suspended until its lease has expired. Then it resumes beside its successor.
     Freeze,
-    /// An operator asks it to, with the build of its successor.
+    /// An operator moves the work, with the program of the successor's build.
     Request,
 }
 
@@ -22,22 +53,24 @@ enum End {
 const ENDS: [End; 4] = [End::Shutdown, End::Kill, End::Freeze, End::Request];
 pub(crate) const REPLACEMENTS: usize = 2 * ENDS.len();
 
-/// What the processes share. They run commands that write journals, and sign with the variable `PROCESS`.
+/// The work that the processes share. Its commands write journals, and sign each line with the variable `PROCESS`.
 pub(crate) trait Workload {
-    /// The arguments of each process.
+    /// The subcommand and the arguments of each process.
     fn arguments(&self) -> Vec<&str>;
 
-    /// One for each lease or shard.
-    fn journals(&self) -> Vec<String>;
-
-    /// Waits until the next process takes part beside the last one.
-    fn wait_until_joined(&self, place: &Place, _last: &str, next: &str) {
-        place.wait_for_line(&format!("{next}.log"), "waiting: ");
+    /// The files of the journals: one for each lease or shard.
+    fn journals(&self) -> Vec<String> {
+        vec!["journal".to_owned()]
     }
 
-    /// The arguments with which an operator moves all work.
-    fn request(&self, _last: &str, next: &str) -> String {
-        format!("transfer e --to {next}")
+    /// Waits until the new process takes part beside the old process.
+    fn wait_until_joined(&self, place: &Place, _old: &str, new: &str) {
+        place.wait_for_line(&format!("{new}.log"), "waiting: ");
+    }
+
+    /// The command with which an operator moves all work from the old process to the new process.
+    fn move_command(&self, _old: &str, new: &str) -> String {
+        format!("transfer e --to {new}")
     }
 }
 
@@ -46,90 +79,121 @@ struct Process {
     running: Running,
 }
 
+fn process_name(turn: usize) -> String {
+    format!("{}-{turn}", Build::of_turn(turn).name())
+}
+
+/// The programs of both builds in one folder, with one table.
 pub(crate) struct Fleet {
-    /// With the program of this tree.
-    pub(crate) today: Place,
+    pub(crate) current: Place,
     pub(crate) released: Place,
 }
 
 impl Fleet {
-    /// Its folder has the script `worker`, which writes `journal` until it is killed.
+    /// The folder has the script `worker`, which writes to the file `journal` until it is killed.
     pub(crate) fn new() -> Self {
         let program = std::env::var_os("RELEASED_PROGRAM").and_then(|path| std::fs::canonicalize(path).ok());
         let program = program.expect("RELEASED_PROGRAM names no file: `.ci/released-program` prints one");
-        let is_todays = std::fs::read(&program).unwrap() == std::fs::read(built_program()).unwrap();
-        assert!(!is_todays, "RELEASED_PROGRAM is the program of this tree");
-        let today = Place::new();
-        today.write("worker", &WORKER.replace("$WHO", "$PROCESS").replace("0.02", "0.05"));
-        Self { released: today.with_program(program), today }
+        let is_current = std::fs::read(&program).unwrap() == std::fs::read(built_program()).unwrap();
+        assert!(!is_current, "RELEASED_PROGRAM is the program of this tree");
+
+        let current = Place::new();
+        current.write("worker", &WORKER.replace("$WHO", "$PROCESS").replace("sleep 0.02", "sleep 0.05"));
+        Self { released: current.with_program(program), current }
     }
 
-    /// The two builds take turns, and each process does all the work for a while. No two may have overlapped.
+    pub(crate) fn place(&self, build: Build) -> &Place {
+        match build {
+            Build::Released => &self.released,
+            Build::Current => &self.current,
+        }
+    }
+
+    /// Lets processes of the two builds replace each other in each way. Checks that each process does all the work for
+    /// a while, and that no two processes overlap.
     pub(crate) fn roll_out_and_back(&self, workload: &impl Workload) {
         let journals = workload.journals();
-        let mut last = self.start(workload, 0);
-        self.wait_for_work(&journals, &last.name);
-        for (number, end) in (1..).zip(ENDS.into_iter().flat_map(|end| [end; 2])) {
-            let next = self.start(workload, number);
-            println!("{end:?}: from {} to {}", last.name, next.name);
-            workload.wait_until_joined(&self.today, &last.name, &next.name);
+        let mut old = self.start(workload, 0);
+        self.wait_for_work(&journals, &old.name);
+
+        let ends = ENDS.into_iter().flat_map(|end| [end, end]);
+        for (turn, end) in (1..).zip(ends) {
+            let new = self.start(workload, turn);
+            println!("{end:?}: from {} to {}", old.name, new.name);
+            workload.wait_until_joined(&self.current, &old.name, &new.name);
+
             match end {
-                End::Shutdown => last.running.signal(Signal::TERM),
-                End::Kill => last.running.signal(Signal::KILL),
-                End::Freeze => self.today.suspend(&last.running),
-                End::Request => _ = self.build(number).1.run(&workload.request(&last.name, &next.name)).ok(),
+                End::Shutdown => old.running.signal(Signal::TERM),
+                End::Kill => old.running.signal(Signal::KILL),
+                End::Freeze => self.current.suspend(&old.running),
+                End::Request => {
+                    self.place(Build::of_turn(turn)).run(&workload.move_command(&old.name, &new.name)).ok();
+                }
             }
-            self.wait_for_work(&journals, &next.name);
+            self.wait_for_work(&journals, &new.name);
+
+            // The end of the old process must not disturb its successor.
             if matches!(end, End::Freeze | End::Request) {
-                last.running.signal(Signal::CONT);
-                last.running.signal(Signal::TERM);
+                old.running.signal(Signal::CONT);
+                old.running.signal(Signal::TERM);
             }
-            last.running.ended();
-            self.wait_for_work(&journals, &next.name);
-            last = next;
+            old.running.ended();
+            self.wait_for_work(&journals, &new.name);
+            old = new;
         }
-        last.running.signal(Signal::TERM);
-        last.running.code();
-        journals.iter().for_each(|journal| self.assert_exclusive(journal));
+
+        old.running.signal(Signal::TERM);
+        let status = old.running.ended();
+        assert!(status.code().is_some(), "the last process did not shut down by itself: {status}");
+        for journal in &journals {
+            self.assert_each_process_worked_alone(journal);
+        }
     }
 
-    fn build(&self, number: usize) -> (&str, &Place) {
-        [("released", &self.released), ("today", &self.today)][number % 2]
-    }
+    fn start(&self, workload: &impl Workload, turn: usize) -> Process {
+        let place = self.place(Build::of_turn(turn));
+        let name = process_name(turn);
+        let mut arguments = workload.arguments();
+        arguments.splice(1..1, ["--name", "e", "--id", &name, "--stop-timeout", "300ms"]);
 
-    fn start(&self, workload: &impl Workload, number: usize) -> Process {
-        let (build, place) = self.build(number);
-        let (name, arguments) = (format!("{build}-{number}"), workload.arguments());
-        let (verb, rest) = arguments.split_at(1);
-        let mut command =
-            place.command(&[verb, &["--name", "e", "--id", &name, "--stop-timeout", "300ms"], rest].concat());
-        command.env("PROCESS", &name).stderr(File::create(place.path().join(format!("{name}.log"))).unwrap());
+        let log = File::create(place.path().join(format!("{name}.log"))).unwrap();
+        let mut command = place.command(&arguments);
+        command.env("PROCESS", &name).stderr(log);
         Process { name, running: Running::start(command) }
     }
 
-    /// Each journal gets new lines from this process.
+    /// Waits until a process has added three lines to each journal.
     fn wait_for_work(&self, journals: &[String], process: &str) {
-        let lines = |journal| self.today.effects_in(journal).iter().filter(|effect| effect.who == process).count();
-        let before: Vec<usize> = journals.iter().map(|journal| lines(journal)).collect();
-        for (journal, before) in journals.iter().zip(before) {
-            wait_until(&format!("work of {process} in {journal}"), || lines(journal) > before + 2);
+        let lines_in = |journal| self.current.effects_in(journal).iter().filter(|effect| effect.who == process).count();
+        let lines_before: Vec<usize> = journals.iter().map(|journal| lines_in(journal)).collect();
+        for (journal, before) in journals.iter().zip(lines_before) {
+            wait_until(&format!("work of {process} in {journal}"), || lines_in(journal) >= before + 3);
         }
     }
 
-    fn assert_exclusive(&self, journal: &str) {
-        let effects = self.today.effects_in(journal).into_iter();
+    #[track_caller]
+    fn assert_each_process_worked_alone(&self, journal: &str) {
+        let effects = self.current.effects_in(journal).into_iter();
         let terms = terms(effects.map(|effect| Hold::at(effect.who, effect.token, effect.at)));
         assert_exclusive(&terms);
-        assert_eq!(terms.iter().map(|term| &term.holder).collect::<BTreeSet<_>>().len(), REPLACEMENTS + 1);
+
+        let holders: BTreeSet<_> = terms.iter().map(|term| &term.holder).collect();
+        assert_eq!(holders.len(), REPLACEMENTS + 1, "the processes in {journal}: {holders:?}");
         println!("{journal}: {} terms", terms.len());
     }
 }
 
+/// Prints the logs of the processes if the test is failing.
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for number in (0..=REPLACEMENTS).filter(|_| std::thread::panicking()) {
-            let log = format!("{}-{number}.log", self.build(number).0);
-            self.today.lines(&log).iter().for_each(|line| println!("{log}: {line}"));
+        if !std::thread::panicking() {
+            return;
+        }
+        for turn in 0..=REPLACEMENTS {
+            let log = format!("{}.log", process_name(turn));
+            for line in self.current.lines(&log) {
+                println!("{log}: {line}");
+            }
         }
     }
 }

@@ -1,13 +1,18 @@
-//! `run --shards`.
+//! Both builds as members of one group of shards, with `run --shards`.
 
+use dynamo_elector_rig::checks::{assert_in_range, case};
 use dynamo_elector_rig::cli::{Place, descendants, outlive, wait_until};
 use rustix::process::Signal;
 
-use crate::fleet::{Fleet, Workload};
+use crate::fleet::{Build, Fleet, Workload};
 
 const SHARDS: usize = 4;
 
-/// Counts on from its checkpoint. It writes each item to the journal of its shard, and then saves it.
+/// Members rebalance immediately, and serve checkpoints to their commands.
+const MEMBER_OPTIONS: [&str; 4] = ["--rebalance-delay", "0", "--http", "127.0.0.1:0"];
+
+/// A command that counts on from its checkpoint. It writes each number to the journal of its shard, and then saves the
+/// number as the checkpoint.
 const CONSUMER: &str = r#"
     checkpoint() { curl --fail --silent --noproxy '*' "$@" "$ELECTION_CHECKPOINT_URL"; }
     item=$(checkpoint) || exit
@@ -19,119 +24,131 @@ const CONSUMER: &str = r#"
     done
 "#;
 
+fn journal_of(shard: usize) -> String {
+    format!("journal-{shard}")
+}
+
 struct Group {
-    count: String,
+    shard_count: String,
 }
 
 impl Workload for Group {
     fn arguments(&self) -> Vec<&str> {
-        vec![
-            "run",
-            "--shards",
-            &self.count,
-            "--rebalance-delay",
-            "0",
-            "--http",
-            "127.0.0.1:0",
-            "--",
-            "sh",
-            "-c",
-            CONSUMER,
-        ]
+        [&["run", "--shards", &self.shard_count], &MEMBER_OPTIONS[..], &["--", "sh", "-c", CONSUMER]].concat()
     }
 
     fn journals(&self) -> Vec<String> {
-        (0..SHARDS).map(|shard| format!("journal-{shard}")).collect()
+        (0..SHARDS).map(journal_of).collect()
     }
 
-    fn wait_until_joined(&self, place: &Place, last: &str, next: &str) {
+    fn wait_until_joined(&self, place: &Place, old: &str, new: &str) {
         wait_until("even shares", || {
-            let owners: Vec<_> =
-                self.journals().iter().map(|journal| place.effects_in(journal).pop().unwrap().who).collect();
-            [last, next].iter().all(|member| owners.iter().filter(|owner| owner == member).count() == SHARDS / 2)
+            let last_writer = |shard| place.effects_in(&journal_of(shard)).pop().unwrap().who;
+            let owners: Vec<String> = (0..SHARDS).map(last_writer).collect();
+            let share_of = |member: &str| owners.iter().filter(|owner| *owner == member).count();
+            share_of(old) == SHARDS / 2 && share_of(new) == SHARDS / 2
         });
     }
 
-    fn request(&self, last: &str, _next: &str) -> String {
-        format!("shards e drain {last}")
+    fn move_command(&self, old: &str, _new: &str) -> String {
+        format!("shards e drain {old}")
     }
 }
 
 #[test]
 fn two_builds_share_a_group_of_shards() {
-    let (fleet, group) = (Fleet::new(), Group { count: SHARDS.to_string() });
-    fleet.roll_out_and_back(&group);
-    for (shard, journal) in group.journals().iter().enumerate() {
-        let lines = fleet.today.lines(journal);
+    let fleet = Fleet::new();
+
+    fleet.roll_out_and_back(&Group { shard_count: SHARDS.to_string() });
+
+    for shard in 0..SHARDS {
+        let _case = case!(shard);
+        let lines = fleet.current.lines(&journal_of(shard));
         let mut items: Vec<usize> =
             lines.iter().map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect();
-        // A command that is stopped before its save leaves that item to the next one.
+        // If a command is stopped before it has saved an item, the next command repeats that item.
         items.dedup();
-        assert!(items.iter().copied().eq(1..=items.len()), "{journal}: {items:?}");
-        for place in [&fleet.released, &fleet.today] {
-            let saved: usize = place.run(&format!("shards e checkpoint {shard}")).ok().stdout.parse().unwrap();
-            assert!(saved == items.len() || saved + 1 == items.len(), "{saved} of {} items", items.len());
+        let last_item = items.len();
+        assert_eq!(items, Vec::from_iter(1..=last_item));
+
+        for build in Build::BOTH {
+            let checkpoint = fleet.place(build).run(&format!("shards e checkpoint {shard}")).ok().stdout;
+            assert_in_range("the checkpoint", checkpoint.parse().unwrap(), last_item - 1..=last_item);
         }
     }
 }
 
-/// The released member reads the notes of failures that today's member writes.
+/// The released member reads the notes about failures that the current member writes.
 #[test]
 fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     let fleet = Fleet::new();
-    let start = |place: &Place, id: &str, count: &str, work: &str| {
-        let options = ["--id", id, "--shards", count, "--rebalance-delay", "0", "--http", "127.0.0.1:0"];
-        place.supervise(&options, &format!("PROCESS={id}; {work}"))
+    let start = |build: Build, id: &str, shard_count: usize, script: &str| {
+        let shard_count = shard_count.to_string();
+        let options = [["--id", id, "--shards", &shard_count], MEMBER_OPTIONS].concat();
+        fleet.place(build).supervise(&options, &format!("PROCESS={id}; {script}"))
     };
-    let works = |shard: usize| !fleet.today.lines(&format!("journal-{shard}")).is_empty();
-    let _broken = start(&fleet.today, "broken", "2", "echo >> failures; exit 1");
-    wait_until("a failure", || !fleet.today.lines("failures").is_empty());
-    let mut healthy = start(&fleet.released, "healthy", "2", CONSUMER);
-    wait_until("its own share", || (0..2).any(works));
-    wait_until("the failing shard", || (0..2).all(works));
+    let has_worked = |shard: usize| !fleet.current.lines(&journal_of(shard)).is_empty();
 
-    fleet.today.run("shards e pause 0 1").ok();
-    wait_until("the pause", || fleet.today.run("shards e count 3").code == 0);
+    // Both shards fail on the current member, so the released member takes more than its share.
+    let _broken = start(Build::Current, "broken", 2, "echo >> failures; exit 1");
+    wait_until("a failure", || !fleet.current.lines("failures").is_empty());
+    let mut healthy = start(Build::Released, "healthy", 2, CONSUMER);
+    wait_until("the released member's own share", || has_worked(0) || has_worked(1));
+    wait_until("the failing shard", || has_worked(0) && has_worked(1));
+
+    // The count can change once all shards are paused. A member with the old count then exits with an error.
+    fleet.current.run("shards e pause 0 1").ok();
+    wait_until("the pause", || fleet.current.run("shards e count 3").code == 0);
     assert_ne!(healthy.code(), 0);
-    fleet.today.run("shards e set-checkpoint 1 5000").ok();
+
+    // The next member finds a changed checkpoint, an added shard and an unchanged checkpoint.
+    fleet.current.run("shards e set-checkpoint 1 5000").ok();
     fleet.released.run("shards e resume 0 1 2").ok();
-    let _next = start(&fleet.released, "next", "3", CONSUMER);
-    fleet.today.wait_for_line("journal-1", " next 5001");
-    wait_until("the added shard", || works(2));
-    let first = fleet.today.wait_for_line("journal-0", " next ");
-    assert!(!first.ends_with(" next 1"), "its checkpoint has stayed: {first}");
+    let _next = start(Build::Released, "next", 3, CONSUMER);
+    fleet.current.wait_for_line(&journal_of(1), " next 5001");
+    wait_until("the added shard", || has_worked(2));
+    let first_line = fleet.current.wait_for_line(&journal_of(0), " next ");
+    assert!(!first_line.ends_with(" next 1"), "shard 0 has lost its checkpoint: {first_line}");
 }
 
-/// Each build reads what the other notes about a shard that kills, and the sound shards go on from their checkpoints.
+/// The test kills each member that runs shard 0. Both builds must blame that shard, from the notes that either build
+/// writes, and the other shards must continue without an overlap.
 #[test]
 fn two_builds_find_a_shard_that_kills() {
+    const BUILDS: [Build; 3] = [Build::Current, Build::Released, Build::Current];
+    const MAX_STARTS: usize = 30;
     let fleet = Fleet::new();
-    let work = format!(r#"PROCESS=any; test "$ELECTION_SHARD" != 0 || echo "$MEMBER" >> owners; {CONSUMER}"#);
-    let start = |number: usize| {
-        let options = ["--shards", "6", "--rebalance-delay", "0", "--http", "127.0.0.1:0"];
-        [&fleet.today, &fleet.released, &fleet.today][number].supervise(&options, &format!("MEMBER={number}; {work}"))
+    // Each start of shard 0 adds the number of its member to the file `owners`.
+    let script = format!(r#"PROCESS=any; test "$ELECTION_SHARD" != 0 || echo "$MEMBER" >> owners; {CONSUMER}"#);
+    let start = |member: usize| {
+        let options = [&["--shards", "6"], &MEMBER_OPTIONS[..]].concat();
+        fleet.place(BUILDS[member]).supervise(&options, &format!("MEMBER={member}; {script}"))
     };
-    let mut members = [0, 1, 2].map(start);
-    let names_it = |place: &Place| {
-        let status = place.run("shards e status").stdout;
+    let blames_shard_0 = |reader: &Place| {
+        let status = reader.run("shards e status").stdout;
         status.contains("run shard 0.") || status.contains("run 1 shard (0)")
     };
-    // On a busy machine a member may lose its lease and return, which takes the blame back. Then the kills go on.
-    let is_blamed = || names_it(&fleet.today) && names_it(&fleet.released);
-    let mut seen = 0;
+    let is_blamed = || blames_shard_0(&fleet.current) && blames_shard_0(&fleet.released);
+    let mut members = [0, 1, 2].map(start);
+
+    // On a busy machine a member may lose its lease and return, which withdraws the blame. Then the kills continue.
+    let mut seen_starts = 0;
     while !is_blamed() {
-        assert!(seen < 30, "no shard is blamed");
-        wait_until("a start or the blame", || fleet.today.lines("owners").len() > seen || is_blamed());
-        let owners = fleet.today.lines("owners");
-        if let Some(owner) = owners[seen..].last().map(|owner| owner.parse::<usize>().unwrap()) {
+        assert!(seen_starts < MAX_STARTS, "shard 0 is not blamed after {seen_starts} starts");
+        wait_until("a start or the blame", || fleet.current.lines("owners").len() > seen_starts || is_blamed());
+
+        let owners = fleet.current.lines("owners");
+        if let Some(owner) = owners[seen_starts..].last() {
+            let owner: usize = owner.parse().unwrap();
             outlive(&descendants(members[owner].pid()), || members[owner].signal(Signal::KILL));
             members[owner] = start(owner);
         }
-        seen = owners.len();
+        seen_starts = owners.len();
     }
-    for journal in (1..6).map(|shard| format!("journal-{shard}")) {
-        let before = fleet.today.lines(&journal).len();
-        wait_until("work", || fleet.today.lines(&journal).len() > before);
-        fleet.today.assert_no_overlap_in(&journal);
+
+    for journal in (1..6).map(journal_of) {
+        let lines_before = fleet.current.lines(&journal).len();
+        wait_until(&format!("work in {journal}"), || fleet.current.lines(&journal).len() > lines_before);
+        fleet.current.assert_no_overlap_in(&journal);
     }
 }
