@@ -1,135 +1,163 @@
-//! The metric filters of the stack and of the Terraform module, against what the ECS templates really log.
+//! Checks the metric filters of the CloudFormation template and the Terraform module against the real logs of the ECS
+//! templates.
 
 use std::collections::BTreeSet;
 
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::filter_pattern::matches;
-use crate::templates::{NAME, ecs};
-use crate::{cloudformation, read};
+use crate::templates::{NAME, Template, ecs};
+use crate::{TERRAFORM_MODULE, cloudformation, read};
 
-/// It leaves its own line unfinished, as `curl` does.
-const HOOK: &str = r#"printf ok; echo "$JOB_NAME $JOB_FAILURE" >> told"#;
-const HEALTHY: &str = "#: overlap=allow catch-up=all\n@every 1s echo job_failure; echo >> runs\n";
+/// A hook that appends each failure to the file `failures`. Like `curl`, it prints a line without a line end.
+const FAILURE_HOOK: &str = r#"printf ok; echo "$JOB_NAME $JOB_FAILURE" >> failures"#;
 
-/// The JSON lines that a task of this template logs until it is stopped, once `file` has each of the texts.
-fn log_of(place: &Place, variant: &str, extra: &[&str], file: &str, texts: &[&str]) -> Vec<Value> {
-    log_of_task(place, &ecs(Some(variant)).arguments, extra, file, texts)
-}
+/// A job that succeeds, but prints the name of the field by which a filter recognises failures.
+const HEALTHY_JOB: &str = "#: overlap=allow catch-up=all\n@every 1s echo job_failure; echo >> runs\n";
 
-fn log_of_task(place: &Place, arguments: &[String], extra: &[&str], file: &str, texts: &[&str]) -> Vec<Value> {
-    let local = arguments.iter().map(|word| match word.as_str() {
+const HEALTHY_WORKER: &str = "echo >> runs; exec sleep 600";
+
+/// Starts the program with the arguments of an ECS template. Its worker is the script `work` in the folder.
+fn start_task(place: &Place, template: Template, more_arguments: &[&str]) -> Running {
+    let invocation = ecs(template);
+    let local_arguments = invocation.arguments.iter().map(|word| match word.as_str() {
         "127.0.0.1:4040" => "127.0.0.1:0",
         "/app/crontab" => "crontab",
+        // `/app/worker --verbose` becomes `sh work`.
         "/app/worker" => "sh",
         "--verbose" => "work",
+        // Fewer shards and a shorter drain save time.
         "16" => "2",
         "20s" => "3s",
         word => word,
     });
-    let mut process = place.logged(place.command(&local.chain(extra.iter().copied()).collect::<Vec<_>>()));
-    wait_until(file, || {
-        place.lines(file).len() >= 2 && texts.iter().all(|text| place.lines(file).concat().contains(text))
-    });
-    process.signal(Signal::TERM);
-    assert_eq!(process.code(), 0);
-    place.lines("output").into_iter().filter_map(|line| serde_json::from_str(&line).ok()).collect()
+    let arguments: Vec<&str> = local_arguments.chain(more_arguments.iter().copied()).collect();
+    place.logged(place.command(&arguments))
 }
 
-fn log_of_healthy_crontab() -> Vec<Value> {
+/// Stops a task, and returns the JSON lines of its log.
+#[track_caller]
+fn stop_and_read_log(place: &Place, mut task: Running) -> Vec<Value> {
+    task.signal(Signal::TERM);
+    assert_eq!(task.code(), 0);
+    place.lines("output").iter().filter_map(|line| serde_json::from_str(line).ok()).collect()
+}
+
+/// The log of a task that is stopped after its work has started twice. `work` is a crontab or a worker's script.
+fn log_of(template: Template, work: &str) -> Vec<Value> {
     let place = Place::new();
-    place.write("crontab", HEALTHY);
-    log_of(&place, "cron", &[], "runs", &[])
+    place.write(if template == Template::Cron { "crontab" } else { "work" }, work);
+
+    let task = start_task(&place, template, &[]);
+    wait_until("two runs", || place.lines("runs").len() >= 2);
+    stop_and_read_log(&place, task)
 }
 
-/// The stack's pattern, which the module must have too.
-fn pattern(filter: &str) -> String {
-    let pattern = cloudformation()[filter]["Properties"]["FilterPattern"].as_str().unwrap().to_owned();
-    let in_terraform = json!(pattern.replace("${Election}", "${var.election}")).to_string();
-    assert!(read("packaging/terraform/main.tf").contains(&in_terraform), "{in_terraform}");
+/// The pattern of a metric filter in the CloudFormation template. Checks that the Terraform module has it too.
+#[track_caller]
+fn pattern_of(filter: &str) -> String {
+    let resources = cloudformation();
+    let pattern = resources[filter]["Properties"]["FilterPattern"].as_str().unwrap();
+    let terraform_literal = json!(pattern.replace("${Election}", "${var.election}")).to_string();
+    assert_contains(read(TERRAFORM_MODULE), &terraform_literal);
+
     pattern.replace("${Election}", NAME).trim_matches(['{', '}', ' ']).to_owned()
+}
+
+fn first_match<'a>(pattern: &str, log: &'a [Value]) -> Option<&'a Value> {
+    log.iter().find(|line| matches(pattern, line))
+}
+
+/// Checks that a filter ignores this log, but matches as soon as the gauge in the log is 1.
+#[track_caller]
+fn assert_filter_follows_gauge(filter: &str, gauge: &str, log: &[Value]) {
+    let _case = case!(filter, gauge);
+    let pattern = pattern_of(filter);
+    assert_eq!(first_match(&pattern, log), None);
+
+    let mut log = log.to_vec();
+    let metrics = log.iter_mut().find(|line| line[gauge].is_number()).expect("no line of the log has the gauge");
+    metrics[gauge] = json!(1);
+    assert!(first_match(&pattern, &log).is_some(), "the filter ignores the gauge: {pattern}");
 }
 
 #[test]
 fn each_call_of_the_failure_hook_matches_the_alarm() {
     let place = Place::new();
-    let crontab = "#: name=fails\n@every 1s false\n#: name=slow timeout=1s\n@every 2s sleep 600\n\
-        #: name=hung delivery=at-most-once\n@every 1s sleep 600\n";
-    place.write("crontab", &format!("{crontab}{HEALTHY}"));
-    let before_the_stop = ["fails failed", "slow timed-out", "hung missed"];
-    let logged = log_of(&place, "cron", &["--on-failure", HOOK], "told", &before_the_stop);
-    let told: BTreeSet<String> = place.lines("told").into_iter().collect();
-    assert!(told.contains("hung interrupted"), "{told:?}");
+    let failing_jobs = "#: name=fails\n@every 1s false\n\
+                        #: name=slow timeout=1s\n@every 2s sleep 600\n\
+                        #: name=hung delivery=at-most-once\n@every 1s sleep 600\n";
+    place.write("crontab", &format!("{failing_jobs}{HEALTHY_JOB}"));
 
-    let pattern = pattern("FailedRuns");
-    let (metrics, lines): (Vec<&Value>, Vec<&Value>) =
-        logged.iter().filter(|line| matches(&pattern, line)).partition(|line| line["_aws"].is_object());
-    let failure = |line: &&Value| format!("{} {}", line["job"], line["job_failure"]).replace('"', "");
-    assert_eq!(lines.iter().map(failure).collect::<BTreeSet<_>>(), told);
-    assert!(!metrics.is_empty(), "a task with the text log must still report failed runs");
-    assert!(!logged.iter().any(|line| matches(&pattern.replace(NAME, "another-service"), line)));
+    // Three kinds of failure occur while the task runs, and its stop causes the fourth.
+    let task = start_task(&place, Template::Cron, &["--on-failure", FAILURE_HOOK]);
+    wait_until("the failures", || {
+        let failures = place.lines("failures").concat();
+        ["fails failed", "slow timed-out", "hung missed"].iter().all(|failure| failures.contains(failure))
+    });
+    let log = stop_and_read_log(&place, task);
+    let hook_calls: BTreeSet<String> = place.lines("failures").into_iter().collect();
+    assert!(hook_calls.contains("hung interrupted"), "{hook_calls:?}");
+
+    let pattern = pattern_of("FailedRuns");
+    let matching_lines = log.iter().filter(|line| matches(&pattern, line));
+    let (metrics, messages): (Vec<&Value>, Vec<&Value>) = matching_lines.partition(|line| line["_aws"].is_object());
+    let failure_in = |line: &Value| format!("{} {}", line["job"], line["job_failure"]).replace('"', "");
+    let logged_failures: BTreeSet<String> = messages.into_iter().map(failure_in).collect();
+    assert_eq!(logged_failures, hook_calls);
+    assert!(!metrics.is_empty(), "the metrics must match too, because a task with the text log has no other JSON");
+
+    let pattern_of_another_service = pattern.replace(NAME, "another-service");
+    assert_eq!(first_match(&pattern_of_another_service, &log), None);
 }
 
 #[test]
 fn healthy_crontab_matches_no_failure() {
-    let (logged, pattern) = (log_of_healthy_crontab(), pattern("FailedRuns"));
-    assert!(logged.iter().any(|line| line["message"] == "job_failure"), "{logged:?}");
-    assert_eq!(logged.iter().find(|line| matches(&pattern, line)), None);
+    let log = log_of(Template::Cron, HEALTHY_JOB);
+
+    assert!(log.iter().any(|line| line["message"] == "job_failure"), "the job's output is missing: {log:?}");
+    assert_eq!(first_match(&pattern_of("FailedRuns"), &log), None);
 }
 
+/// A working process prints its first metrics only after a minute. So the test takes the metrics that a process prints
+/// at its exit, and raises the gauge in them.
 #[test]
 fn leader_or_owner_of_shards_counts_as_working_and_other_lines_as_zero() {
-    let place = Place::new();
-    place.write("work", "echo >> runs; exec sleep 600");
-    let pattern = pattern("Working");
-    let is_working = |logged: &[Value]| logged.iter().any(|line| matches(&pattern, line));
-    // These are the last metrics of a process, after its work. Those of a process that works come only after a minute.
-    for (mut logged, gauge) in [
-        (log_of_healthy_crontab(), "leader_election_master_status"),
-        (log_of(&place, "shards", &[], "runs", &[]), "leader_election_shards_owned"),
-    ] {
-        assert!(!is_working(&logged), "{gauge}");
-        *logged.iter_mut().find_map(|line| line.get_mut(gauge).filter(|it| it.is_number())).expect(gauge) = json!(1);
-        assert!(is_working(&logged), "{gauge}");
-    }
+    let cron_log = log_of(Template::Cron, HEALTHY_JOB);
+    let shards_log = log_of(Template::Shards, HEALTHY_WORKER);
+
+    assert_filter_follows_gauge("Working", "leader_election_master_status", &cron_log);
+    assert_filter_follows_gauge("Working", "leader_election_shards_owned", &shards_log);
+
     assert_eq!(cloudformation()["Working"]["Properties"]["MetricTransformations"][0]["DefaultValue"], 0);
-    assert!(read("packaging/terraform/main.tf").contains(r#"default_value = "0""#));
+    assert_contains(read(TERRAFORM_MODULE), r#"default_value = "0""#);
 }
 
-/// The drills replay whole incidents to these filters. This test shows that the log has the fields that they need.
+/// The suite `drills` replays whole incidents to these filters. This test shows that the log of an ECS template has the
+/// fields that the filters need.
 #[test]
 fn failed_work_and_pauses_match_their_alarms() {
-    let place = Place::new();
-    place.write(
-        "work",
-        "trap 'exit 0' TERM; echo >> runs; [ -e failed ] || { touch failed; exit 3; }; sleep 600 & wait",
-    );
-    let is_match = |filter: &str, logged: &[Value]| logged.iter().any(|line| matches(&pattern(filter), line));
-    let failing = log_of_task(&place, &ecs(None).arguments, &[], "runs", &[]);
-    assert!(is_match("FailedWork", &failing), "{failing:?}");
+    let fails_once = "trap 'exit 0' TERM; echo >> runs; [ -e failed ] || { touch failed; exit 3; }; sleep 600 & wait";
+    let failing_log = log_of(Template::Worker, fails_once);
+    assert!(first_match(&pattern_of("FailedWork"), &failing_log).is_some(), "{failing_log:?}");
 
-    let place = Place::new();
-    place.write("work", "echo >> runs; exec sleep 600");
-    let healthy = log_of(&place, "shards", &[], "runs", &[]);
-    for (filter, gauge) in [
-        ("FailedWork", "leader_election_shards_failing"),
-        ("Pauses", "leader_election_operator_paused_ratio"),
-        ("Working", "leader_election_operator_paused_ratio"),
-    ] {
-        let mut logged = healthy.clone();
-        assert!(!is_match(filter, &logged), "{filter}");
-        *logged.iter_mut().find_map(|line| line.get_mut(gauge).filter(|it| it.is_number())).expect(gauge) = json!(1);
-        assert!(is_match(filter, &logged), "{filter}");
-    }
+    let healthy_log = log_of(Template::Shards, HEALTHY_WORKER);
+    assert_filter_follows_gauge("FailedWork", "leader_election_shards_failing", &healthy_log);
+    assert_filter_follows_gauge("Pauses", "leader_election_operator_paused_ratio", &healthy_log);
+    assert_filter_follows_gauge("Working", "leader_election_operator_paused_ratio", &healthy_log);
 }
 
 #[test]
 fn manual_states_the_metrics_of_each_job() {
-    let logged = log_of_healthy_crontab();
-    let of_jobs = logged.iter().filter(|line| line["job_name"].as_str().is_some_and(|job| job != "*"));
-    let metrics = of_jobs.filter_map(|line| line["_aws"]["CloudWatchMetrics"][0]["Metrics"].as_array());
-    let each: usize = metrics.map(Vec::len).sum();
-    assert!(read("docs/deploy.md").contains(&format!("{each} per job")), "{each}");
+    let log = log_of(Template::Cron, HEALTHY_JOB);
+
+    // The job name `*` marks the totals of all jobs.
+    let lines_of_the_job = log.iter().filter(|line| line["job_name"].as_str().is_some_and(|job| job != "*"));
+    let metric_lists = lines_of_the_job.filter_map(|line| line["_aws"]["CloudWatchMetrics"][0]["Metrics"].as_array());
+    let metrics_per_job: usize = metric_lists.map(Vec::len).sum();
+    let statement = format!("{metrics_per_job} per job");
+    assert!(read("docs/deploy.md").contains(&statement), "docs/deploy.md must say {statement:?}");
 }

@@ -1,27 +1,38 @@
-//! The patterns of CloudWatch's metric filters.
+//! Evaluates the patterns of CloudWatch's metric filters.
 
 use serde_json::Value;
 
-/// Whether CloudWatch would count this line. It knows only the syntax that the stack uses.
+/// Whether CloudWatch would count this line of a JSON log. Only the syntax that the CloudFormation template uses is
+/// supported.
 pub(crate) fn matches(pattern: &str, line: &Value) -> bool {
-    let is_outside_parentheses =
-        |at: &usize| pattern[..*at].matches('(').count() == pattern[..*at].matches(')').count();
-    let split = |operator: &str| {
-        let at = pattern.match_indices(operator).map(|(at, _)| at).find(is_outside_parentheses)?;
-        Some((matches(&pattern[..at], line), matches(&pattern[at + operator.len()..], line)))
-    };
-    if let Some((left, right)) = split(" || ") {
-        return left || right;
+    // Both operands are always evaluated, so that unsupported syntax fails whatever the line is.
+    if let Some(operands) = split_outside_parentheses(pattern, " || ") {
+        return operands.map(|operand| matches(operand, line)).contains(&true);
     }
-    if let Some((left, right)) = split(" && ") {
-        return left && right;
+    if let Some(operands) = split_outside_parentheses(pattern, " && ") {
+        return operands.map(|operand| matches(operand, line)) == [true, true];
     }
+    if pattern.starts_with('(') {
+        return matches(&pattern[1..pattern.len() - 1], line);
+    }
+
+    let field = |selector: &str| &line[selector.strip_prefix("$.").unwrap()];
     match pattern.split(' ').collect::<Vec<_>>()[..] {
-        _ if pattern.starts_with('(') => matches(&pattern[1..pattern.len() - 1], line),
-        [field, "=", r#""*""#] => line[&field[2..]].is_string(),
-        [field, "=", text] => line[&field[2..]] == text.trim_matches('"'),
-        [field, ">", "0"] => line[&field[2..]].as_f64() > Some(0.0),
-        [field, ">=", "1"] => line[&field[2..]].as_f64() >= Some(1.0),
-        _ => panic!("{pattern}"),
+        [selector, "=", r#""*""#] => field(selector).is_string(),
+        [selector, "=", text] => field(selector) == text.trim_matches('"'),
+        [selector, ">", "0"] => field(selector).as_f64() > Some(0.0),
+        [selector, ">=", "1"] => field(selector).as_f64() >= Some(1.0),
+        _ => panic!("unsupported syntax: {pattern}"),
     }
+}
+
+/// The operands of the first `operator` that is not between parentheses.
+fn split_outside_parentheses<'a>(pattern: &'a str, operator: &str) -> Option<[&'a str; 2]> {
+    for (at, _) in pattern.match_indices(operator) {
+        let left = &pattern[..at];
+        if left.matches('(').count() == left.matches(')').count() {
+            return Some([left, &pattern[at + operator.len()..]]);
+        }
+    }
+    None
 }

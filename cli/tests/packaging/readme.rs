@@ -1,19 +1,19 @@
-//! The first commands of the README, as printed.
+//! Runs the first commands of the README as they are printed.
 
 use std::process::{Command, Stdio};
 
 use dynamo_elector_rig::cli::{Place, Running, built_program};
 use rustix::process::Signal;
 
-use super::read;
+use crate::read;
 
 /// Types the commands of "Try it" that follow the build, with the table in the test's own folder.
 fn try_it(place: &Place) -> Running {
     let readme = read("README.md");
-    let commands: Vec<&str> =
-        readme.lines().skip_while(|line| !line.starts_with("export DYNAMO_ELECTOR_EMBEDDED=")).take(2).collect();
-    let export = commands[0].replace("/tmp/", "./");
-    let script = format!("PATH=\"$0:$PATH\"\n{export}\nexec {}", commands[1]);
+    let mut lines = readme.lines().skip_while(|line| !line.starts_with("export DYNAMO_ELECTOR_EMBEDDED="));
+    let export = lines.next().unwrap().replace("/tmp/", "./");
+    let run = lines.next().unwrap();
+    let script = format!("PATH=\"$0:$PATH\"\n{export}\nexec {run}");
 
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).arg(built_program().parent().unwrap());

@@ -1,4 +1,4 @@
-//! `docs/commands.md` is the help of each command, and nothing else.
+//! `docs/commands.md` is generated from the help of each command. The test fails if the page is out of date.
 
 use dynamo_elector_rig::cli::{finish, program};
 
@@ -20,21 +20,32 @@ fn help(path: &[&str]) -> String {
 }
 
 /// The commands that a page of the help lists. The further lines of their descriptions are indented more deeply.
-fn commands_in(help: &str) -> Vec<&str> {
+pub(crate) fn commands_in(help: &str) -> Vec<&str> {
     let lines = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     names.filter(|name| !["", "help"].contains(name)).collect()
 }
 
-/// Leaves out the blank lines within and between options, and the paragraphs that the page of the parent command has too.
-fn block(help: &str, parent: &str) -> String {
-    let is_repeated = |paragraph: &str| parent.split("\n\n").any(|other| other.trim_end() == paragraph.trim_end());
+/// Formats a page of the help as a code block. Leaves out the blank lines within and between options, and the
+/// paragraphs that the help of the parent command has too.
+fn code_block(help: &str, parent_help: &str) -> String {
+    let is_repeated = |paragraph: &str| parent_help.split("\n\n").any(|other| other.trim_end() == paragraph.trim_end());
+
     let mut text = String::new();
-    for paragraph in help.split("\n\n").filter(|paragraph| paragraph.starts_with(' ') || !is_repeated(paragraph)) {
-        if !text.is_empty() && !paragraph.starts_with(' ') {
+    for paragraph in help.split("\n\n") {
+        // An indented paragraph continues a list of options.
+        if !paragraph.starts_with(' ') {
+            if is_repeated(paragraph) {
+                continue;
+            }
+            if !text.is_empty() {
+                text.push('\n');
+            }
+        }
+        for line in paragraph.lines().map(str::trim_end).filter(|line| !line.is_empty()) {
+            text.push_str(line);
             text.push('\n');
         }
-        text.extend(paragraph.lines().filter(|line| !line.trim().is_empty()).flat_map(|line| [line.trim_end(), "\n"]));
     }
     format!("```text\n{text}```\n")
 }
@@ -45,31 +56,35 @@ fn without_common_lines(block: &str) -> String {
     block.replace("\nOptions:\n\n", "\n")
 }
 
-/// Appends the section of a command, and then those of its subcommands.
-fn add_sections(path: &[&str], parent: &str, sections: &mut Vec<String>) {
+/// Appends the section of a command, and then the sections of its subcommands.
+fn add_sections(path: &[&str], parent_help: &str, sections: &mut Vec<String>) {
     let page = help(path);
-    let text = without_common_lines(&block(&page, parent));
+    let text = without_common_lines(&code_block(&page, parent_help));
     sections.push(format!("{} {}\n\n{text}", "#".repeat(path.len() + 1), path.join(" ")));
-    for below in commands_in(&page) {
-        add_sections(&[path, &[below]].concat(), &page, sections);
+
+    for subcommand in commands_in(&page) {
+        add_sections(&[path, &[subcommand]].concat(), &page, sections);
     }
 }
 
+/// The text that the page must have.
 fn reference() -> String {
     let first_page = help(&[]);
     let verbs = commands_in(&first_page);
     let links: Vec<_> = verbs.iter().map(|verb| format!("[{verb}](#{verb})")).collect();
+
     let mut sections = vec![format!(
         "# Command reference\n\n<!-- Generated from the help by: {UPDATE} -->\n\n\
          This page has the output of `dynamo-elector help` for each command. A subcommand that lists no exit codes has those of its command.\n\
          All commands also take `--help` and the [shared options](#overview-and-shared-options).\n\n\
          {}\n\n## Overview and shared options\n\n{}",
         links.join(",\n"),
-        block(&first_page, "")
+        code_block(&first_page, "")
     )];
     for verb in verbs {
         add_sections(&[verb], "", &mut sections);
     }
+
     assert!(sections.len() > 45, "only {} commands were found", sections.len());
     sections.join("\n")
 }
@@ -80,6 +95,7 @@ fn command_reference_matches_the_help() {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         std::fs::write(repository().join(PAGE), &expected).unwrap();
     }
+
     let page = read(PAGE);
     let difference = page.lines().zip(expected.lines()).find(|(stored, printed)| stored != printed);
     assert!(page == expected, "{PAGE} differs from the help, first at {difference:?}. Run: {UPDATE}");

@@ -1,14 +1,20 @@
 //! Each verb and flag runs under exactly the policies that the table in `iam/README.md` names for it.
 
 use std::collections::BTreeSet;
+use std::fs::Permissions;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Running, Server, finish, program, start_on_terminal, wait_for, wait_until};
 use rustix::process::Signal;
 
 use crate::read;
+use crate::reference::commands_in;
 
-/// Lines that go on until they are stopped, each beside no other process.
+/// Commands that run until they are stopped. Each command has a table of its own.
 const SERVICES: [&str; 5] = [
     "run --name billing --fence-record --lease-format java --max-term 1h -- sh work",
     "serve --name billing --listen unix:http --on-elected ./work",
@@ -16,9 +22,11 @@ const SERVICES: [&str; 5] = [
     "run --name billing --shards 2 --fence-record --http unix:http -- sh work",
     "run --name billing --shard-names eu,us -- sh work",
 ];
-/// Lines that go on until they are stopped, beside a leader.
+
+/// Commands that show a leader until they are stopped.
 const VIEWS: [&str; 4] = ["watch billing", "watch", "ui --listen unix:http", "top"];
-/// Lines that end by themselves, beside two candidates.
+
+/// Commands for an election with two candidates. Like the next three lists, they run in this order, each to its end.
 const OF_ELECTIONS: [&str; 13] = [
     "status billing --verify",
     "is-leader billing --owner one",
@@ -34,6 +42,7 @@ const OF_ELECTIONS: [&str; 13] = [
     "resume billing",
     "table check",
 ];
+
 const OF_LOCKS: [&str; 7] = [
     "table create --deletion-protection",
     "lock billing --try -- true",
@@ -43,6 +52,7 @@ const OF_LOCKS: [&str; 7] = [
     "repair billing --above 7 --newer-format --fence-record --yes",
     "retire billing --yes",
 ];
+
 const OF_JOBS: [&str; 7] = [
     "jobs billing pause work --reason test",
     "jobs billing trigger work --wait",
@@ -52,6 +62,7 @@ const OF_JOBS: [&str; 7] = [
     "jobs billing resume work",
     "jobs billing list",
 ];
+
 const OF_SHARDS: [&str; 15] = [
     "shards billing status --verify",
     "shards billing status",
@@ -69,9 +80,13 @@ const OF_SHARDS: [&str; 15] = [
     "shards billing repair --yes",
     "shards counted count 3",
 ];
+
 const FOR_CLIENTS: &str = "serve --for-clients billing --fence-record --listen unix:http";
+
+/// Commands that must send no request.
 const WITHOUT_TABLE: [&str; 4] = ["table policy admin", "cron --dry-run crontab", "completions bash", "man"];
-/// Flags that change neither the action nor the key of any request, and those of `doctor`, which has its own tests.
+
+/// Flags that change neither the action nor the key of any request, and the flags of `doctor`, which has its own tests.
 const OTHER_FLAGS: &str = "
     --portable-guard
     --account --advertise --allow-new-privileges --api-token-file --background --by --catch-up --check --check-every
@@ -83,41 +98,64 @@ const OTHER_FLAGS: &str = "
     --stall-timeout --stop-signal --stop-timeout --table --timeout --timing --token-file --trial --user-column --verbose
     --version --watch --weight --write-to";
 
-/// The policies of the row whose entry fits this line best.
+/// The policies that the table in `iam/README.md` names for a command line. If several commands in the table fit the
+/// line, the longest command counts.
 fn policies_for(line: &str) -> Vec<String> {
-    let (manual, words) = (read("iam/README.md"), line.split(' ').collect::<Vec<_>>());
-    let rows = manual.lines().map(|row| row.split('|').collect::<Vec<_>>()).filter(|cells| cells.len() == 5);
-    let entries = rows.flat_map(|cells| {
-        cells[2].split('`').skip(1).step_by(2).map(move |entry| (entry, cells[1])).collect::<Vec<_>>()
-    });
-    let fits = |entry: &str| {
-        entry.split(' ').next() == Some(words[0])
-            && entry.replace("NAME", "billing").split(' ').all(|word| words.contains(&word))
+    let words: Vec<&str> = line.split(' ').collect();
+    let fits = |command: &str| {
+        let has_same_verb = command.split(' ').next() == Some(words[0]);
+        has_same_verb && command.replace("NAME", "billing").split(' ').all(|word| words.contains(&word))
     };
-    let best = entries.filter(|(entry, _)| fits(entry)).max_by_key(|(entry, _)| entry.len());
+
+    // A row has links to its policies in the first cell, and commands between backticks in the second cell.
+    let manual = read("iam/README.md");
+    let mut fitting = Vec::new();
+    for row in manual.lines() {
+        let [_, policies, commands, _, _] = row.split('|').collect::<Vec<_>>()[..] else { continue };
+        for command in commands.split('`').skip(1).step_by(2).filter(|command| fits(command)) {
+            fitting.push((command, policies));
+        }
+    }
+
+    let best = fitting.into_iter().max_by_key(|(command, _)| command.len());
     let (_, policies) = best.unwrap_or_else(|| panic!("iam/README.md has no row for {line}"));
     policies.split(['[', ']']).skip(1).step_by(2).map(str::to_owned).collect()
 }
 
+/// A mock of AWS whose folder has the script `work` and a `crontab`. Both add a line to the file `worked`.
 fn account() -> Aws {
     let aws = Aws::start();
     aws.write("work", "#!/bin/sh\necho >> worked; exec sleep ${1:-600}");
-    std::fs::set_permissions(aws.home().join("work"), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::set_permissions(aws.home().join("work"), Permissions::from_mode(0o755)).unwrap();
     aws.write("crontab", "#: name=work\n* * * * * * * sh work 0\n");
     aws
 }
 
-/// The program with this line, after the table has begun to enforce its policies.
-fn under_its_policies(aws: &Aws, line: &str) -> std::process::Command {
+/// The server of a command with the address `unix:http`.
+fn http_server(aws: &Aws) -> Server {
+    Server::Unix(aws.home().join("http"))
+}
+
+/// Makes the table enforce the policies of a command line, and returns the command.
+fn under_its_policies(aws: &Aws, line: &str) -> Command {
     let name = if line.contains("counted") { "counted" } else { "billing" };
-    match &policies_for(line)[..] {
-        [] => aws.rule(|_| false),
-        policies => aws.enforce(aws.policies(&policies.join(" "), name)),
+    let policies = policies_for(line);
+    if policies.is_empty() {
+        aws.rule(|_| false);
+    } else {
+        aws.enforce(aws.policies(&policies.join(" "), name));
     }
     aws.command(&format!("--timing fast {line}"))
 }
 
-/// Whether a request is the optional read by which a verb looks for a group with the name of its election, or the reverse.
+#[track_caller]
+fn assert_nothing_denied(aws: &Aws) {
+    let denied = aws.denied();
+    assert!(denied.is_empty(), "the policies have denied {denied:?}");
+}
+
+/// Whether a request is the optional read by which a verb looks for a group with the name of its election, or the
+/// reverse.
 fn looks_for_same_name(line: &str, request: &str) -> bool {
     let key = match line.split(' ').collect::<Vec<_>>()[..] {
         ["pause" | "resume", name, ..] => format!("{name}#shards"),
@@ -127,13 +165,22 @@ fn looks_for_same_name(line: &str, request: &str) -> bool {
     request.contains("GetItem") && request.ends_with(&format!("{key:?}"))
 }
 
-fn run_all(aws: &Aws, lines: &[&str]) {
+/// Runs each command line to its end, and checks that its policies are sufficient.
+#[track_caller]
+fn assert_all_allowed(aws: &Aws, lines: &[&str]) {
     for line in lines {
         let done = finish(under_its_policies(aws, line));
-        // `doctor` tries the keys of other roles too. The code 1 is a finding, such as that there is nothing to cancel.
-        let mut denied = Some(aws.denied()).filter(|_| !line.starts_with("doctor")).unwrap_or_default();
+        let mut denied = aws.denied();
         denied.retain(|request| !looks_for_same_name(line, request));
-        assert!(done.code <= 1 && denied.is_empty() && !done.stdout.contains("denied"), "{line}: {denied:?} {done:?}");
+
+        let _case = case!(line, done);
+        // Exit status 1 is a finding and no error, for example that there is nothing to cancel.
+        assert_in_range("the exit status", done.code, 0..=1);
+        assert_lacks(&done.stdout, "denied");
+        // `doctor` probes the keys of other roles too.
+        if !line.starts_with("doctor") {
+            assert!(denied.is_empty(), "the policies have denied {denied:?}");
+        }
     }
 }
 
@@ -147,15 +194,18 @@ fn start_work(aws: &Aws, line: &str) -> Running {
 #[test]
 fn services_work_under_their_policies() {
     for line in SERVICES {
+        let _case = case!(line);
         let aws = account();
+
         let mut service = aws.table.logged(under_its_policies(&aws, line));
         aws.table.wait_for_line("worked", "");
         if line.contains("--shards") {
-            assert_eq!(Server::Unix(aws.home().join("http")).get("/v1/shards/map").status, 200);
+            assert_eq!(http_server(&aws).get("/v1/shards/map").status, 200);
         }
         service.signal(Signal::TERM);
         service.ended();
-        assert_eq!(aws.denied(), [""; 0], "{line}");
+
+        assert_nothing_denied(&aws);
     }
 }
 
@@ -163,117 +213,147 @@ fn services_work_under_their_policies() {
 fn sidecar_serves_clients_under_its_policies() {
     let aws = account();
     let _sidecar = aws.table.logged(under_its_policies(&aws, FOR_CLIENTS));
-    let server = Server::Unix(aws.home().join("http"));
+    let server = http_server(&aws);
     wait_for("the sidecar", || server.send("GET /livez", "").ok());
+
     for path in ["locks?name=billing", "locks?name=billing&slots=12", "terms?name=billing"] {
         let granted = server.post(&format!("/v1/{path}&wait=15s"));
         assert_eq!(granted.status, 201, "{path}: {granted:?}");
+
         let release = format!("DELETE /v1/leases/{}", granted.json()["id"].as_str().unwrap());
-        assert_eq!(server.send(&release, "").unwrap().status, 204);
+        assert_eq!(server.send(&release, "").unwrap().status, 204, "{path}");
     }
-    assert_eq!(aws.denied(), [""; 0]);
+
+    assert_nothing_denied(&aws);
 }
 
 #[test]
 fn views_work_under_their_policies() {
     let aws = account();
     let _leader = start_work(&aws, "--owner web-7 cron --name billing crontab");
+
     for line in VIEWS {
+        let _case = case!(line);
         let (_view, mut terminal) = start_on_terminal(under_its_policies(&aws, line));
-        let mut screen = Vec::new();
-        wait_until(line, || {
-            _ = std::io::Read::read_to_end(&mut terminal, &mut screen);
-            let page = Server::Unix(aws.home().join("http")).send("GET /ui/election?name=billing", "");
-            screen.extend(page.map(|page| page.body).unwrap_or_default().bytes());
-            String::from_utf8_lossy(&screen).contains("web-7")
+
+        // `ui` shows the leader on a page, and the other views show the leader on the terminal.
+        let mut shown = Vec::new();
+        wait_until("the leader's name", || {
+            _ = terminal.read_to_end(&mut shown);
+            if let Ok(page) = http_server(&aws).send("GET /ui/election?name=billing", "") {
+                shown.extend(page.body.bytes());
+            }
+            String::from_utf8_lossy(&shown).contains("web-7")
         });
-        assert_eq!(aws.denied(), [""; 0], "{line}");
+
+        assert_nothing_denied(&aws);
     }
 }
 
 #[test]
 fn verbs_for_elections_and_locks_work_under_their_policies() {
-    let aws = account();
-    run_all(&aws, &WITHOUT_TABLE);
-    assert!(aws.calls().is_empty());
-    run_all(&aws, &OF_LOCKS);
-    let aws = account();
-    let _candidates =
-        ["one", "two"].map(|id| start_work(&aws, &format!("--owner {id} run --name billing --id {id} -- sh work")));
-    run_all(&aws, &OF_ELECTIONS);
+    let for_locks = account();
+    assert_all_allowed(&for_locks, &WITHOUT_TABLE);
+    let requests = for_locks.calls();
+    assert!(requests.is_empty(), "these commands need no table, but have sent {requests:?}");
+    assert_all_allowed(&for_locks, &OF_LOCKS);
+
+    let for_elections = account();
+    let _first = start_work(&for_elections, "--owner one run --name billing --id one -- sh work");
+    let _second = start_work(&for_elections, "--owner two run --name billing --id two -- sh work");
+    assert_all_allowed(&for_elections, &OF_ELECTIONS);
 }
 
 #[test]
 fn verbs_for_jobs_work_under_their_policy() {
     let aws = account();
     let _leader = start_work(&aws, "cron --name billing crontab");
-    run_all(&aws, &OF_JOBS);
+
+    assert_all_allowed(&aws, &OF_JOBS);
 }
 
 #[test]
 fn verbs_for_shards_work_under_their_policies() {
+    // `shards … count` needs a group of numbered shards that no member runs.
     let aws = account();
     let mut counted = start_work(&aws, "run --name counted --shards 2 -- sh work");
     counted.signal(Signal::TERM);
     counted.ended();
     std::fs::remove_file(aws.home().join("worked")).unwrap();
     let _member = start_work(&aws, "run --name billing --shard-names eu --id web -- sh work");
-    run_all(&aws, &OF_SHARDS);
+
+    assert_all_allowed(&aws, &OF_SHARDS);
 }
 
-/// Adds the verbs below `path` that have none below them, and their flags, as the help lists them.
-fn read_help(path: &[String], verbs: &mut Vec<Vec<String>>, flags: &mut BTreeSet<String>) {
-    let mut command = program();
-    command.arg("help").args(path);
-    let help = finish(command).ok().stdout;
-    let options = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
-    flags.extend(
-        options
-            .filter_map(|line| line.split([' ', '.']).take(2).find(|word| word.len() > 2 && word.starts_with("--")))
-            .map(str::to_owned),
-    );
-    let listed = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
-    let below: Vec<_> = listed
-        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
-        .filter(|verb| !["", "help"].contains(verb))
-        .collect();
-    if below.is_empty() {
-        verbs.push(path.to_vec());
-    }
-    for verb in below {
-        read_help(&[path, &[verb.to_owned()]].concat(), verbs, flags);
+/// All that the help lists.
+#[derive(Debug, Default)]
+struct Help {
+    /// The words of each command that has no subcommands, such as `["jobs", "pause"]`.
+    verbs: Vec<Vec<String>>,
+    flags: BTreeSet<String>,
+}
+
+impl Help {
+    /// Reads the help of a command, and of all its subcommands.
+    fn read(&mut self, path: &[String]) {
+        let mut command = program();
+        command.arg("help").args(path);
+        let page = finish(command).ok().stdout;
+
+        // The long flag is the first or second word of an option's line, as in `-v, --verbose...`.
+        for line in page.lines().map(str::trim_start).filter(|line| line.starts_with('-')) {
+            let flag = line.split([' ', '.']).take(2).find(|word| word.len() > 2 && word.starts_with("--"));
+            self.flags.extend(flag.map(str::to_owned));
+        }
+
+        let subcommands = commands_in(&page);
+        if subcommands.is_empty() {
+            self.verbs.push(path.to_vec());
+        }
+        for subcommand in subcommands {
+            self.read(&[path, &[subcommand.to_owned()]].concat());
+        }
     }
 }
 
 #[test]
 fn each_verb_and_flag_is_tried() {
-    let (mut verbs, mut flags) = (Vec::new(), BTreeSet::new());
-    read_help(&[], &mut verbs, &mut flags);
-    assert!(verbs.len() > 40 && flags.len() > 60, "is the help still read? {verbs:?} {flags:?}");
-    let lines = [&SERVICES[..], &VIEWS, &OF_ELECTIONS, &OF_LOCKS, &OF_JOBS, &OF_SHARDS, &WITHOUT_TABLE, &[FOR_CLIENTS]]
-        .concat();
-    let lines: Vec<Vec<&str>> = lines.iter().map(|line| line.split(' ').collect()).collect();
-    for verb in verbs {
-        let tries_it = |line: &Vec<&str>| line[0] == verb[0] && verb.iter().all(|word| line.contains(&word.as_str()));
-        assert!(lines.iter().any(tries_it), "no line of this file tries {verb:?}");
+    let mut help = Help::default();
+    help.read(&[]);
+    assert!(help.verbs.len() > 40, "the test has found too few verbs in the help: {:?}", help.verbs);
+    assert!(help.flags.len() > 60, "the test has found too few flags in the help: {:?}", help.flags);
+
+    let lists = [&SERVICES[..], &VIEWS, &OF_ELECTIONS, &OF_LOCKS, &OF_JOBS, &OF_SHARDS, &WITHOUT_TABLE, &[FOR_CLIENTS]];
+    let lines: Vec<Vec<&str>> = lists.concat().iter().map(|line| line.split(' ').collect()).collect();
+    for verb in &help.verbs {
+        let has_verb = |line: &Vec<&str>| line[0] == verb[0] && verb.iter().all(|word| line.contains(&word.as_str()));
+        assert!(lines.iter().any(has_verb), "no line of this file tries {verb:?}");
     }
-    let known: BTreeSet<&str> = lines.concat().into_iter().chain(OTHER_FLAGS.split_whitespace()).collect();
-    let new: Vec<_> = flags.iter().filter(|flag| !known.contains(flag.as_str())).collect();
-    assert!(new.is_empty(), "try {new:?} in a line of this file, or add them to OTHER_FLAGS");
+
+    let known_words: BTreeSet<&str> = lines.concat().into_iter().chain(OTHER_FLAGS.split_whitespace()).collect();
+    let new_flags: Vec<_> = help.flags.iter().filter(|flag| !known_words.contains(flag.as_str())).collect();
+    assert!(new_flags.is_empty(), "try {new_flags:?} in a line of this file, or add them to OTHER_FLAGS");
 }
 
 #[test]
 fn cron_without_its_policy_is_unready_and_leaves_the_lead_to_another() {
     let aws = account();
     aws.assume("candidate");
-    let _unfit = aws.table.logged(aws.command("cron --name billing --http unix:http crontab"));
-    let server = Server::Unix(aws.home().join("http"));
-    let unready =
-        wait_for("the reason", || server.send("GET /readyz", "").ok().filter(|ready| ready.body.contains("scheduler")));
-    assert!(unready.status == 503 && unready.body.contains("billing#schedule"), "{unready:?}");
-    assert!(aws.table.wait_for_line("output", "policy `scheduler`").contains("billing#schedule"));
-    assert_eq!((server.get("/livez").status, aws.run("status billing").code), (200, 1));
-    let _fit = start_work(&aws, "cron --name billing crontab");
+    let _without_policy = aws.table.logged(aws.command("cron --name billing --http unix:http crontab"));
+    let server = http_server(&aws);
+
+    // The readiness probe and the log name the missing policy and the denied key.
+    let readiness = wait_for("the missing policy", || {
+        server.send("GET /readyz", "").ok().filter(|response| response.body.contains("scheduler"))
+    });
+    assert_eq!(readiness.status, 503, "{readiness:?}");
+    assert_contains(readiness.body, "billing#schedule");
+    assert_contains(aws.table.wait_for_line("output", "policy `scheduler`"), "billing#schedule");
+
+    // The process stays alive, but does not lead. So a process with the policy can run the jobs.
+    assert_eq!(server.get("/livez").status, 200);
+    aws.run("status billing").ends_with(1);
+    let _with_policy = start_work(&aws, "cron --name billing crontab");
 }
 
 #[test]
@@ -282,9 +362,13 @@ fn member_that_loses_its_policy_is_unready() {
     aws.assume("shard-member");
     let _member = aws.table.logged(aws.command("run --name billing --shards 1 --http unix:http -- sh work"));
     aws.table.wait_for_line("worked", "");
-    let server = Server::Unix(aws.home().join("http"));
-    for (is_denied, status) in [(false, 200), (true, 503), (false, 200)] {
-        aws.rule(move |call| !is_denied || call.key() != Some("billing#shards"));
-        wait_until(&format!("status {status}"), || server.get("/readyz").status == status);
-    }
+    let readiness = || http_server(&aws).get("/readyz").status;
+    aws.rule(|_| true);
+    wait_until("a ready member", || readiness() == 200);
+
+    aws.rule(|call| call.key() != Some("billing#shards"));
+    wait_until("an unready member", || readiness() == 503);
+
+    aws.rule(|_| true);
+    wait_until("the member's recovery", || readiness() == 200);
 }

@@ -1,35 +1,59 @@
-//! What the templates must agree on with the program and the manual. `platforms` runs them.
+//! Checks that the templates agree with the program and the manual. The suite `platforms` runs the templates.
 
 use std::time::Duration;
 
+use dynamo_elector_rig::checks::{assert_in_range, assert_lacks, case};
 use serde_json::Value;
 
-use crate::{cloudformation, read, words, yaml};
+use crate::{ECS_TASKS, TERRAFORM_MODULE, cloudformation, parse_yaml, read, read_json, strings};
 
+/// The name of the election in the templates.
 pub(crate) const NAME: &str = "nightly-billing";
-/// What `docs/deploy.md` adds to the time that work needs to stop.
+
+/// The time that `docs/deploy.md` adds to the work's time to stop, to get the grace period.
 const HANDOFF: Duration = Duration::from_secs(12);
 
-/// A place where the program runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Template {
+    Worker,
+    Cron,
+    Shards,
+    Sidecar,
+}
+
+impl Template {
+    const ALL: [Self; 4] = [Self::Worker, Self::Cron, Self::Shards, Self::Sidecar];
+
+    /// The template's name, which is also its folder in `packaging/`. The worker has no folder.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Worker => "worker",
+            Self::Cron => "cron",
+            Self::Shards => "shards",
+            Self::Sidecar => "sidecar",
+        }
+    }
+
+    /// Whether the template is a patch for the worker's container, on Kubernetes and on ECS.
+    fn patches_the_worker(self) -> bool {
+        matches!(self, Self::Cron | Self::Shards)
+    }
+}
+
+/// How a template starts the program on a platform.
 #[derive(Debug)]
-pub(crate) struct Use {
-    template: String,
-    /// What follows `dynamo-elector`.
+pub(crate) struct Invocation {
+    /// The platform and the template, for the message of a failure.
+    source: String,
+    /// The words after `dynamo-elector`.
     pub(crate) arguments: Vec<String>,
+    /// The time between the platform's SIGTERM and its SIGKILL.
     grace_period: Duration,
 }
 
-impl Use {
-    /// `None`: the container runs another program.
-    fn of_container(template: &str, container: &Value, parts: [&str; 2], seconds: &Value) -> Option<Self> {
-        let [entry_point, rest] = parts.map(|part| words(&container[part]));
-        // The entry point of our image is the program.
-        let program = entry_point.first().map_or(container["image"].as_str().unwrap(), String::as_str);
-        program.ends_with("dynamo-elector").then(|| Self {
-            template: template.to_owned(),
-            arguments: entry_point.iter().skip(1).cloned().chain(rest).collect(),
-            grace_period: Duration::from_secs(seconds.as_u64().unwrap()),
-        })
+impl Invocation {
+    fn subcommand(&self) -> &str {
+        &self.arguments[0]
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -37,126 +61,174 @@ impl Use {
         Some(&self.arguments[at + 1])
     }
 
-    /// The time for the work to stop, as in `docs/deploy.md`.
+    /// The time for the work to stop, as `docs/deploy.md` defines it.
     fn time_to_stop(&self) -> Duration {
-        let time = |name, default| humantime::parse_duration(self.option(name).unwrap_or(default)).unwrap();
-        match self.arguments[0].as_str() {
-            "serve" => time("--drain", "2s"),
-            "cron" => time("--drain", "20s") + time("--stop-timeout", "5s"),
-            _ => time("--stop-timeout", "5s"),
+        let option_or = |name, default| humantime::parse_duration(self.option(name).unwrap_or(default)).unwrap();
+        match self.subcommand() {
+            "serve" => option_or("--drain", "2s"),
+            "cron" => option_or("--drain", "20s") + option_or("--stop-timeout", "5s"),
+            _ => option_or("--stop-timeout", "5s"),
         }
     }
 }
 
-/// The last value of a setting counts, as with a drop-in.
-fn systemd(variant: Option<&str>) -> Use {
-    let drop_in = variant.map(|variant| read(&format!("packaging/{variant}/systemd.conf")));
-    let unit = read("packaging/dynamo-elector@.service") + &drop_in.unwrap_or_default().replace("\\\n", "");
+/// The arguments that a container passes to `dynamo-elector`, or `None` if the container runs another program.
+fn elector_arguments(image: &Value, entry_point: &Value, command: &Value) -> Option<Vec<String>> {
+    let entry_point = strings(entry_point);
+    // Without an entry point, the image `dynamo-elector` runs the program of the same name.
+    let program = entry_point.first().map_or(image.as_str().unwrap(), String::as_str);
+    if !program.ends_with("dynamo-elector") {
+        return None;
+    }
+    Some(entry_point.into_iter().skip(1).chain(strings(command)).collect())
+}
+
+/// Splits a command line at blanks, except between quotation marks.
+fn split_words(line: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    for (index, part) in line.split('"').enumerate() {
+        let is_quoted = index % 2 == 1;
+        if is_quoted {
+            words.push(part.to_owned());
+        } else {
+            words.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    words
+}
+
+fn systemd(template: Template) -> Invocation {
+    let mut unit = read("packaging/dynamo-elector@.service");
+    if template != Template::Worker {
+        let drop_in = read(&format!("packaging/{}/systemd.conf", template.name()));
+        unit += &drop_in.replace("\\\n", "");
+    }
+
+    // The last value of a setting counts, so the drop-in overrides the unit.
     let setting = |name: &str| unit.lines().rev().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap();
     let command = setting("ExecStart").replace("%i", NAME).replace("$COMMAND", "/app/worker --verbose");
-    // Every second part is in quotation marks, and one word.
-    let parts = command.strip_prefix("/usr/local/bin/dynamo-elector ").unwrap().split('"').enumerate();
-    let words = parts.flat_map(|(at, part)| if at % 2 == 1 { vec![part] } else { part.split_whitespace().collect() });
-    let arguments = words.map(str::to_owned);
-    Use {
-        template: format!("systemd {}", variant.unwrap_or("worker")),
-        arguments: arguments.collect(),
+    Invocation {
+        source: format!("systemd {}", template.name()),
+        arguments: split_words(command.strip_prefix("/usr/local/bin/dynamo-elector ").unwrap()),
         grace_period: humantime::parse_duration(setting("TimeoutStopSec")).unwrap(),
     }
 }
 
-fn kubernetes(variant: Option<&str>) -> Use {
-    let file = if variant == Some("sidecar") { "kubernetes-sidecar" } else { "kubernetes" };
-    let objects = yaml(&read(&format!("packaging/{file}.yaml")));
+fn kubernetes(template: Template) -> Invocation {
+    let file = if template == Template::Sidecar { "kubernetes-sidecar.yaml" } else { "kubernetes.yaml" };
+    let objects = parse_yaml(&read(&format!("packaging/{file}")));
     let mut deployment = objects.into_iter().find(|object| object["kind"] == "Deployment").unwrap();
-    if let Some(variant @ ("cron" | "shards")) = variant {
-        let overlay = yaml(&read(&format!("packaging/{variant}/kustomization.yaml")));
-        for change in yaml(overlay[0]["patches"][0]["patch"].as_str().unwrap())[0].as_array().unwrap() {
-            assert_eq!(change["op"], "replace");
+    if template.patches_the_worker() {
+        let overlay = &parse_yaml(&read(&format!("packaging/{}/kustomization.yaml", template.name())))[0];
+        let patch = &parse_yaml(overlay["patches"][0]["patch"].as_str().unwrap())[0];
+        for change in patch.as_array().unwrap() {
+            assert_eq!(change["op"], "replace", "this test can apply no other operation");
             *deployment.pointer_mut(change["path"].as_str().unwrap()).unwrap() = change["value"].clone();
         }
     }
-    let (pod, template) =
-        (&deployment["spec"]["template"]["spec"], format!("Kubernetes {}", variant.unwrap_or("worker")));
-    let mut containers = ["initContainers", "containers"].into_iter().flat_map(|kind| pod[kind].as_array().unwrap());
-    let seconds = &pod["terminationGracePeriodSeconds"];
-    containers.find_map(|container| Use::of_container(&template, container, ["command", "args"], seconds)).unwrap()
-}
 
-pub(crate) fn ecs(variant: Option<&str>) -> Use {
-    let json = |file: &str| serde_json::from_str::<Value>(&read(&format!("packaging/{file}.json"))).unwrap();
-    let mut task = json(if variant == Some("sidecar") { "ecs-sidecar" } else { "ecs-task" });
-    assert!(task["taskRoleArn"].as_str().unwrap().ends_with(":role/locks-candidate"));
-    let container = &mut task["containerDefinitions"][0];
-    if let Some(variant @ ("cron" | "shards")) = variant {
-        container.as_object_mut().unwrap().extend(json(&format!("{variant}/ecs")).as_object().unwrap().clone());
+    let pod = &deployment["spec"]["template"]["spec"];
+    let mut containers = ["initContainers", "containers"].into_iter().flat_map(|list| pod[list].as_array().unwrap());
+    let arguments = containers
+        .find_map(|container| elector_arguments(&container["image"], &container["command"], &container["args"]));
+    Invocation {
+        source: format!("Kubernetes {}", template.name()),
+        arguments: arguments.unwrap(),
+        grace_period: Duration::from_secs(pod["terminationGracePeriodSeconds"].as_u64().unwrap()),
     }
-    let template = format!("ECS {}", variant.unwrap_or("worker"));
-    Use::of_container(&template, container, ["entryPoint", "command"], &container["stopTimeout"]).unwrap()
 }
 
-fn uses() -> Vec<Use> {
-    let variants = [None, Some("cron"), Some("shards"), Some("sidecar")];
-    variants.into_iter().flat_map(|variant| [systemd(variant), kubernetes(variant), ecs(variant)]).collect()
+pub(crate) fn ecs(template: Template) -> Invocation {
+    let file = if template == Template::Sidecar { "ecs-sidecar.json" } else { "ecs-task.json" };
+    let mut task = read_json(&format!("packaging/{file}"));
+    let role = task["taskRoleArn"].as_str().unwrap();
+    assert!(role.ends_with(":role/locks-candidate"), "{file} has the role {role}");
+
+    let container = &mut task["containerDefinitions"][0];
+    if template.patches_the_worker() {
+        let patch = read_json(&format!("packaging/{}/ecs.json", template.name()));
+        container.as_object_mut().unwrap().extend(patch.as_object().unwrap().clone());
+    }
+    Invocation {
+        source: format!("ECS {}", template.name()),
+        arguments: elector_arguments(&container["image"], &container["entryPoint"], &container["command"]).unwrap(),
+        grace_period: Duration::from_secs(container["stopTimeout"].as_u64().unwrap()),
+    }
 }
 
-/// The names of the policies of the role `locks-candidate`.
+/// Each template on each platform.
+fn all_invocations() -> Vec<Invocation> {
+    Template::ALL.into_iter().flat_map(|template| [systemd(template), kubernetes(template), ecs(template)]).collect()
+}
+
+/// The policies that CloudFormation attaches to the role `locks-candidate`, by their names in `iam/`.
 fn policies_of_role() -> Vec<String> {
     let resources = cloudformation();
-    let name = |policy: String| {
-        resources[policy]["Properties"]["ManagedPolicyName"].as_str().unwrap().replace("${TableName}-", "")
-    };
-    words(&resources["CandidateRole"]["Properties"]["ManagedPolicyArns"]).into_iter().map(name).collect()
+    let mut policies = Vec::new();
+    for resource in strings(&resources["CandidateRole"]["Properties"]["ManagedPolicyArns"]) {
+        let name = resources[resource]["Properties"]["ManagedPolicyName"].as_str().unwrap();
+        policies.push(name.replace("${TableName}-", ""));
+    }
+    policies
 }
 
 #[test]
 fn role_has_the_same_policies_on_each_platform() {
-    let (terraform, manual) = (read("packaging/terraform/main.tf"), read("docs/deploy.md"));
-    let attachments = terraform.split_once("aws_iam_role_policy_attachment").unwrap().1;
-    for policy in policies_of_role() {
-        assert!(
-            attachments.contains(&format!("\"{policy}\"]")) || attachments.contains(&format!("[\"{policy}\"")),
-            "{policy}"
-        );
-        assert!(
-            manual.contains(&format!("--attach-policy-arn arn:aws:iam::ACCOUNT:policy/locks-{policy} ")),
-            "{policy}"
-        );
+    let terraform = read(TERRAFORM_MODULE);
+    let (_, attachments) = terraform.split_once("aws_iam_role_policy_attachment").unwrap();
+    let manual = read("docs/deploy.md");
+    let policies = policies_of_role();
+    assert!(!policies.is_empty(), "CloudFormation attaches no policy to the role");
+
+    for policy in policies {
+        let begins_a_list = attachments.contains(&format!("[\"{policy}\""));
+        let ends_a_list = attachments.contains(&format!("\"{policy}\"]"));
+        assert!(begins_a_list || ends_a_list, "the Terraform module does not attach {policy}");
+
+        let option = format!("--attach-policy-arn arn:aws:iam::ACCOUNT:policy/locks-{policy} ");
+        assert!(manual.contains(&option), "docs/deploy.md does not attach {policy}");
     }
 }
 
 #[test]
 fn grace_periods_follow_the_rule() {
-    assert!(read("docs/deploy.md").contains(&format!("to stop + {} s**", HANDOFF.as_secs())));
-    for place in uses() {
-        assert!(place.time_to_stop() + HANDOFF <= place.grace_period, "{place:?}");
+    let rule = format!("to stop + {} s**", HANDOFF.as_secs());
+    assert!(read("docs/deploy.md").contains(&rule), "docs/deploy.md must say {rule:?}");
+
+    for invocation in all_invocations() {
+        let _case = case!(invocation);
+        assert_in_range("the grace period", invocation.grace_period, invocation.time_to_stop() + HANDOFF..);
     }
 }
 
+/// A user can add `--for-clients` to a sidecar that listens on a port only if the sidecar has an API token.
 #[test]
-fn each_sidecar_can_be_given_clients() {
-    for place in uses().iter().filter(|place| place.arguments[0] == "serve") {
-        assert!(place.option("--check").is_some() && place.option("--api-token-file").is_some(), "{}", place.template);
+fn each_sidecar_has_a_check_and_an_api_token() {
+    for sidecar in all_invocations().iter().filter(|invocation| invocation.subcommand() == "serve") {
+        assert!(sidecar.option("--check").is_some(), "{} lacks --check", sidecar.source);
+        assert!(sidecar.option("--api-token-file").is_some(), "{} lacks --api-token-file", sidecar.source);
     }
 }
 
-/// With `--trial`, each new process deposes the leader. `ndots` changes how the user's own names are resolved.
+/// With `--trial`, each new process would depose the leader. A `dnsConfig` with `ndots` would change how the
+/// application's own names are resolved.
 #[test]
 fn templates_leave_a_healthy_service_alone() {
-    for place in uses() {
-        assert_eq!(place.option("--trial"), None, "{}", place.template);
+    for invocation in all_invocations() {
+        assert_eq!(invocation.option("--trial"), None, "{}", invocation.source);
     }
     for file in ["packaging/kubernetes.yaml", "packaging/kubernetes-sidecar.yaml"] {
-        assert!(!read(file).contains("dnsConfig"), "{file}");
+        assert_lacks(read(file), "dnsConfig");
     }
 }
 
-/// `/startupz` passes for ever after its first success, and `/readyz` fails in an outage of the table.
+/// The other probes don't fit: `/startupz` always passes after its first success, and `/readyz` fails in an outage of
+/// the table.
 #[test]
 fn ecs_checks_liveness() {
-    for file in ["packaging/ecs-task.json", "packaging/ecs-sidecar.json"] {
-        let task: Value = serde_json::from_str(&read(file)).unwrap();
-        let check = words(&task["containerDefinitions"][0]["healthCheck"]["command"]);
-        assert!(check.last().unwrap().ends_with("/livez"), "{file}");
+    for file in ECS_TASKS {
+        let health_check = strings(&read_json(file)["containerDefinitions"][0]["healthCheck"]["command"]);
+        let url = health_check.last().unwrap();
+        assert!(url.ends_with("/livez"), "{file} checks {url}");
     }
 }
