@@ -1,45 +1,67 @@
-//! Views whose own process is cut off or suspended, and views of leaders that can't write.
+//! Views whose own process is partitioned from the table or suspended, and views of leaders that can't write.
 
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dynamo_elector::Embedded;
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Running, finish, wait_until};
 use dynamo_elector_rig::server::{Faults, Response, Server};
 use rustix::process::Signal;
 
-use crate::aws::Aws;
-use crate::viewer::Viewer;
+use crate::exit;
+use crate::viewer::{Ui, Viewer};
 
 const LEASE: Duration = Duration::from_secs(3);
-const INVENTIONS: [&str; 6] = ["No leader", "Total gaps", "no leader", "died", "crashed", "interrupted"];
+const ELECTION_PAGE: &str = "/ui/election?name=e";
 
-/// The leader never stops, while `ui` and `watch` see nothing for two leases.
-fn outlast(blind: impl Fn(&Viewer<'_>, [&Running; 2])) {
+/// Texts that are false as long as one leader leads without interruption.
+const FALSE_CLAIMS: [&str; 6] = ["No leader", "Total gaps", "no leader", "died", "crashed", "interrupted"];
+
+/// `ui` and `watch` for the election `e`. The output of `watch` is in the file `output`.
+struct Views<'a> {
+    watch: Running,
+    ui: Ui,
+    viewer: Viewer<'a>,
+}
+
+/// A leader leads throughout, while `interrupt` keeps the views from reading its record for a while. Checks that the
+/// views then report one term, without a gap.
+fn assert_views_invent_nothing(interrupt: impl Fn(&Views<'_>)) {
     let aws = Aws::start();
     let leader = aws.table.lead("e", "web-1");
     let viewer = Viewer::new(&aws);
-    let (ui, watch) = (viewer.ui(), aws.table.logged(viewer.command("watch e --json")));
-    viewer.page_with("election?name=e", ">current<", &INVENTIONS);
+    let ui = viewer.start_ui();
+    let watch = aws.table.logged(viewer.command("watch e --json"));
+    let views = Views { watch, ui, viewer };
+    views.ui.wait_for_without(ELECTION_PAGE, ">current<", &FALSE_CLAIMS);
     aws.table.wait_for_line("output", "web-1");
-    blind(&viewer, [&ui, &watch]);
-    let page = viewer.page_with("election?name=e", ">current<", &INVENTIONS);
-    assert!(page.contains("No gaps") && page.matches("class=\"chip\"").count() == 1, "{page}");
+
+    interrupt(&views);
+
+    let page = views.ui.wait_for_without(ELECTION_PAGE, ">current<", &FALSE_CLAIMS);
+    assert_contains(&page, "No gaps");
+    assert_eq!(page.matches("class=\"chip\"").count(), 1, "the page must list one term: {page}");
+
+    // `watch` reports only the start and the end of the term as changes.
     leader.signal(Signal::TERM);
     aws.table.wait_for_line("output", "shut_down");
-    let lines = aws.table.lines("output");
-    assert_eq!(lines.iter().filter(|line| line.contains("leader_changed")).count(), 2, "{lines:#?}");
+    let events = aws.table.lines("output");
+    assert_eq!(events.iter().filter(|event| event.contains("leader_changed")).count(), 2, "{events:#?}");
 }
 
 #[test]
 fn viewer_that_is_cut_off_says_unknown_and_invents_nothing() {
-    outlast(|viewer, _| {
+    assert_views_invent_nothing(|Views { ui, viewer, .. }| {
         viewer.network.hang();
-        viewer.page_with("election?name=e", "<strong>unknown</strong>", &INVENTIONS);
+        ui.wait_for_without(ELECTION_PAGE, "<strong>unknown</strong>", &FALSE_CLAIMS);
         std::thread::sleep(LEASE);
-        viewer.page_with("", "could not read the record", &INVENTIONS);
+        ui.wait_for_without("/ui/", "could not read the record", &FALSE_CLAIMS);
         viewer.aws.table.wait_for_line("output", "leader_unknown");
+
         viewer.network.set_faults(Faults::default());
         viewer.aws.table.wait_for_line("output", "leader_unchanged");
     });
@@ -47,79 +69,112 @@ fn viewer_that_is_cut_off_says_unknown_and_invents_nothing() {
 
 #[test]
 fn viewer_that_was_suspended_invents_nothing() {
-    outlast(|_, processes| {
-        processes.iter().for_each(|process| process.signal(Signal::STOP));
+    assert_views_invent_nothing(|views| {
+        views.ui.process.signal(Signal::STOP);
+        views.watch.signal(Signal::STOP);
         std::thread::sleep(2 * LEASE);
-        processes.iter().for_each(|process| process.signal(Signal::CONT));
+        views.ui.process.signal(Signal::CONT);
+        views.watch.signal(Signal::CONT);
     });
+}
+
+/// Gives the second read the response of the first read, as if no heartbeat had come in between. That response is held
+/// back until the test allows it.
+#[derive(Default)]
+struct StaleSecondRead {
+    responses: Mutex<Vec<Vec<u8>>>,
+    may_respond: AtomicBool,
+}
+
+impl StaleSecondRead {
+    fn reads(&self) -> usize {
+        self.responses.lock().unwrap().len()
+    }
+
+    async fn intercept(&self, response: &mut Response) {
+        self.responses.lock().unwrap().push(response.body.clone());
+        if self.reads() == 2 {
+            response.body.clone_from(&self.responses.lock().unwrap()[0]);
+            while !self.may_respond.load(Ordering::SeqCst) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+    }
 }
 
 #[test]
 fn query_that_is_suspended_with_an_old_answer_calls_no_leader_dead() {
     let aws = Aws::start();
     let _leader = aws.table.lead("e", "web-1");
-    // The second read gets the answer of the first one, as if no heartbeat had come yet, and gets it late.
-    let (engine, reads) = (Embedded::open(aws.table.file()).unwrap(), Arc::new(std::sync::Mutex::new(Vec::new())));
-    let (answers, is_stopped) = (Arc::clone(&reads), Arc::new(AtomicBool::new(false)));
-    let may_answer = Arc::clone(&is_stopped);
+    let engine = Embedded::open(aws.table.file()).unwrap();
+    let stale_read = Arc::new(StaleSecondRead::default());
+    let shared = Arc::clone(&stale_read);
     let network = Server::with_handler(move |request| {
-        let (engine, answers, may_answer) = (engine.clone(), Arc::clone(&answers), Arc::clone(&may_answer));
+        let engine = engine.clone();
+        let stale_read = Arc::clone(&shared);
         async move {
             let is_read = request.operation() == Some("GetItem");
             let mut response = request.dispatch(engine).await;
-            if !is_read {
-                return response;
-            }
-            answers.lock().unwrap().push(response.body.clone());
-            let number = answers.lock().unwrap().len();
-            if number == 2 {
-                response.body.clone_from(&answers.lock().unwrap()[0]);
-                while !may_answer.load(Ordering::SeqCst) {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
+            if is_read {
+                stale_read.intercept(&mut response).await;
             }
             response
         }
     });
     let viewer = Viewer::with_network(&aws, network);
+
+    // The response arrives while the query is suspended, so the query sees an unchanged record after a whole lease.
     let mut status = aws.table.logged(viewer.command("--timing economy status e --verify"));
-    wait_until("the second read", || reads.lock().unwrap().len() >= 2);
+    wait_until("the second read", || stale_read.reads() >= 2);
     status.signal(Signal::STOP);
-    is_stopped.store(true, Ordering::SeqCst);
+    stale_read.may_respond.store(true, Ordering::SeqCst);
     std::thread::sleep(LEASE);
     status.signal(Signal::CONT);
-    assert_eq!(status.code(), 0);
+
+    assert_eq!(status.code(), 0, "the query must find the leader alive");
+}
+
+/// A network in which each write fails with `exception` while `refuses_writes` is set.
+fn network_that_refuses_writes(aws: &Aws, exception: &'static str, refuses_writes: Arc<AtomicBool>) -> Server {
+    let engine = Embedded::open(aws.table.file()).unwrap();
+    Server::with_handler(move |request| {
+        let engine = engine.clone();
+        let is_refused = refuses_writes.load(Ordering::SeqCst) && request.operation() == Some("UpdateItem");
+        async move {
+            if is_refused {
+                return Response::new(400, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{exception}"}}"#));
+            }
+            request.dispatch(engine).await
+        }
+    })
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn pages_do_not_call_refused_writes_a_crash() {
-    for (error, cause) in [("ProvisionedThroughputExceededException", "throttl"), ("AccessDeniedException", "denied")] {
+    for (exception, cause) in
+        [("ProvisionedThroughputExceededException", "throttl"), ("AccessDeniedException", "denied")]
+    {
+        let _case = case!(exception);
         let aws = Aws::start();
-        let (engine, refuses) = (Embedded::open(aws.table.file()).unwrap(), Arc::new(AtomicBool::new(false)));
-        let is_refused = Arc::clone(&refuses);
-        let network = Server::with_handler(move |request| {
-            let (engine, is_refused) = (engine.clone(), is_refused.load(Ordering::SeqCst));
-            async move {
-                if is_refused && request.operation() == Some("UpdateItem") {
-                    return Response::new(400, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{error}"}}"#));
-                }
-                request.dispatch(engine).await
-            }
-        });
-        let viewer = Viewer::with_network(&aws, network);
+        let refuses_writes = Arc::new(AtomicBool::new(false));
+        let viewer =
+            Viewer::with_network(&aws, network_that_refuses_writes(&aws, exception, Arc::clone(&refuses_writes)));
         let serve = "--owner web-1 --timing aggressive serve --name e --listen unix:ui.sock";
-        let leader = Running::start(viewer.command(serve));
-        viewer.page_with("", "e has a leader", &[]);
-        refuses.store(true, Ordering::SeqCst);
+        let leader = Ui::start(&aws.table, viewer.command(serve));
+        leader.wait_for("/ui/", "e has a leader");
+
+        refuses_writes.store(true, Ordering::SeqCst);
+
         // The leader's own pages know the cause.
         wait_until("the cause", || {
-            let page = viewer.page_with("", "e needs attention", &["crashed", "can't be read"]);
+            let page = leader.wait_for_without("/ui/", "e needs attention", &["crashed", "can't be read"]);
             page.contains("No leader: ") && page.contains(cause)
         });
-        assert!(finish(viewer.command("status e")).ends_with(1).stdout.contains("throttled or denied"));
+
+        // Other processes can only name the possible causes.
+        assert_contains(finish(viewer.command("status e")).ends_with(exit::NO).stdout, "throttled or denied");
         drop(leader);
-        let _ui = viewer.ui();
-        viewer.page_with("election?name=e", "throttled or denied", &["crashed"]);
+        viewer.start_ui().wait_for_without(ELECTION_PAGE, "throttled or denied", &["crashed"]);
     }
 }

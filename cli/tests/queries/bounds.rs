@@ -1,4 +1,4 @@
-//! What is said about the length of a term or a gap holds against the workers' own log.
+//! The bounds that `history` and the pages give for the length of a term or a gap, compared with what really happened.
 
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
 
@@ -8,21 +8,36 @@ use std::time::Duration;
 
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, Embedded, LockClient};
-use dynamo_elector_rig::cli::{Place, Running, wait_for, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
+use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{Place, Running, wait_for};
 use dynamo_elector_rig::server::Faults;
 use dynamo_elector_rig::simulated::fixture::{TestClient, candidate};
 use dynamo_elector_rig::simulated::support::{Item, claims, raw, restore, simulated, sleep, slow};
 use tokio::time::Instant;
 
-use crate::aws::Aws;
+use crate::support::{put_past_terms, run_terms, wait_until_held};
 use crate::viewer::Viewer;
 
 /// The heartbeat period of the default timing, in seconds.
 const HEARTBEAT: f64 = 2.5;
-/// Records have whole milliseconds, and `history` reads its clock once for each time. In seconds.
+/// The tolerance of a comparison, in seconds. Records have whole milliseconds, and `history` reads its clock anew for
+/// each time that it prints.
 const PRECISION: f64 = 0.01;
+/// The step to which `history` rounds its text, in seconds.
+const ROUNDING: f64 = 0.1;
+/// The number of incidents in a simulated election.
+const INCIDENTS: usize = 3;
 
-/// One term as its worker has logged it, in seconds since the start.
+#[derive(Debug, Clone, Copy)]
+enum Incident {
+    /// The leader dies in a healthy network.
+    Crash,
+    /// The leader's heartbeats are lost, late, or hidden from the followers. The leader may die meanwhile.
+    NetworkFaults,
+}
+
+/// A term as its worker has logged it. The times are seconds since the start of the simulation.
 #[derive(Debug, Clone, Copy)]
 struct Work {
     worker: usize,
@@ -30,22 +45,27 @@ struct Work {
     ended: Option<f64>,
 }
 
-type WorkLog = Arc<Mutex<BTreeMap<u64, Work>>>;
+/// The work of each term, by its fencing token.
+type WorkLog = BTreeMap<u64, Work>;
 
-async fn work_in_each_term(locks: LockClient, worker: usize, start: Instant, log: WorkLog) {
+async fn work_in_each_term(locks: LockClient, worker: usize, start: Instant, log: Arc<Mutex<WorkLog>>) {
     let elector = Elector::builder(&locks, "job").build().unwrap();
     while let Ok(leadership) = elector.campaign().await {
-        let token = leadership.fencing_token();
-        log.lock().unwrap().insert(token, Work { worker, began: start.elapsed().as_secs_f64(), ended: None });
+        let fencing_token = leadership.fencing_token();
+        log.lock().unwrap().insert(fencing_token, Work { worker, began: start.elapsed().as_secs_f64(), ended: None });
+
         leadership.cancelled().await;
-        log.lock().unwrap().get_mut(&token).unwrap().ended = Some(start.elapsed().as_secs_f64());
+        log.lock().unwrap().get_mut(&fencing_token).unwrap().ended = Some(start.elapsed().as_secs_f64());
     }
 }
 
-/// Loses or delays the leader's heartbeats, hides them from the followers, and may kill the leader meanwhile.
-async fn incident(random: &mut fastrand::Rng, workers: &[TestClient], leader: &TestClient) {
-    if random.bool() {
-        workers.iter().for_each(|worker| worker.faults.set(|_| Fault::LoseRequest));
+/// Causes an [`Incident::NetworkFaults`], and then restores the network.
+async fn cause_network_faults(random: &mut fastrand::Rng, workers: &[TestClient], leader: &TestClient) {
+    let are_followers_partitioned = random.bool();
+    if are_followers_partitioned {
+        for worker in workers {
+            worker.faults.set(|_| Fault::LoseRequest);
+        }
     }
     let fault = match random.u8(0..3) {
         0 => Fault::LoseRequest,
@@ -58,15 +78,24 @@ async fn incident(random: &mut fastrand::Rng, workers: &[TestClient], leader: &T
     if random.bool() {
         leader.fail_keeper();
     }
+
     sleep(random.u64(0..40_000)).await;
-    workers.iter().for_each(|worker| worker.faults.set(|_| Fault::Deliver));
+    for worker in workers {
+        worker.faults.set(|_| Fault::Deliver);
+    }
 }
 
-/// Returns the workers' log, and the election's items in the table.
-async fn run_election(seed: u64, has_network_faults: bool) -> (BTreeMap<u64, Work>, Vec<Item>) {
+/// What a simulated election leaves behind.
+struct Simulation {
+    log: WorkLog,
+    /// The election's record and its history.
+    items: Vec<Item>,
+}
+
+async fn simulate_election(seed: u64, incident: Incident) -> Simulation {
     let mut random = fastrand::Rng::with_seed(seed);
     let start = Instant::now();
-    let log = WorkLog::default();
+    let log = Arc::new(Mutex::new(WorkLog::new()));
     let mut workers = vec![candidate().await];
     for number in 2..=4 {
         workers.push(workers[0].peer(number).await);
@@ -75,13 +104,13 @@ async fn run_election(seed: u64, has_network_faults: bool) -> (BTreeMap<u64, Wor
         tokio::spawn(work_in_each_term(LockClient::clone(worker), number, start, Arc::clone(&log)));
     }
 
-    for _ in 0..3 {
+    for _ in 0..INCIDENTS {
         sleep(random.u64(20_000..30_000)).await;
-        let leader = &workers[log.lock().unwrap().last_key_value().unwrap().1.worker];
-        if has_network_faults {
-            incident(&mut random, &workers, leader).await;
-        } else {
-            leader.fail_keeper();
+        let latest_term = *log.lock().unwrap().values().last().unwrap();
+        let leader = &workers[latest_term.worker];
+        match incident {
+            Incident::Crash => leader.fail_keeper(),
+            Incident::NetworkFaults => cause_network_faults(&mut random, &workers, leader).await,
         }
     }
     sleep(30_000).await;
@@ -90,24 +119,11 @@ async fn run_election(seed: u64, has_network_faults: bool) -> (BTreeMap<u64, Wor
     for key in ["job", "job#terms"] {
         items.extend(raw(&workers[0].engine, key).await);
     }
-    (log.lock().unwrap().clone(), items)
+    let log = log.lock().unwrap().clone();
+    Simulation { log, items }
 }
 
-/// The seconds after `bound` in a row of `history`.
-fn seconds_after(row: &str, bound: &str) -> Option<f64> {
-    let mut words = row.split_once(bound)?.1.split_whitespace();
-    let number: f64 = words.next()?.parse().unwrap();
-    Some(match words.next()? {
-        "ms" => number / 1_000.0,
-        "s" => number,
-        "min" => number * 60.0,
-        _ => panic!("{row}"),
-    })
-}
-
-/// For each bound that `history` prints, by how many seconds it is looser than the truth. A false bound is negative.
-fn slack_of_bounds(seed: u64, has_network_faults: bool) -> Vec<f64> {
-    let (log, items) = simulated(seed, |seed| run_election(seed, has_network_faults));
+fn table_with(items: Vec<Item>) -> Place {
     let table = Place::with_table();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let engine = Embedded::open(table.file()).unwrap();
@@ -115,67 +131,103 @@ fn slack_of_bounds(seed: u64, has_network_faults: bool) -> Vec<f64> {
             restore(&engine, item).await;
         }
     });
+    table
+}
+
+/// The duration that follows `words` in a row of `history`, in seconds.
+fn seconds_after(row: &str, words: &str) -> Option<f64> {
+    let (_, rest) = row.split_once(words)?;
+    let mut rest = rest.split_whitespace();
+    let number: f64 = rest.next()?.parse().unwrap();
+    Some(match rest.next()? {
+        "ms" => number / 1_000.0,
+        "s" => number,
+        "min" => number * 60.0,
+        unit => panic!("unknown unit {unit} in: {row}"),
+    })
+}
+
+/// Simulates an election. Returns the slack of each bound that `history` then prints: the seconds by which the bound is
+/// looser than the truth. A false bound has a negative slack.
+fn slack_of_bounds(seed: u64, incident: Incident) -> Vec<f64> {
+    let Simulation { log, items } = simulated(seed, |seed| simulate_election(seed, incident));
+    let table = table_with(items);
     let text = table.run("history job").ok().stdout;
     let document = table.run("history job --json").ok().json();
 
-    let mut slack = Vec::new();
+    let mut slacks = Vec::new();
     for (row, term) in text.lines().skip(1).zip(document["terms"].as_array().unwrap()) {
-        let token = term["fencing_token"].as_u64().unwrap();
-        let (Some(work), Some((_, next))) = (log.get(&token), log.range(token + 1..).next()) else { continue };
+        // The truth is known only for a term that has reached its worker, and that has a successor.
+        let fencing_token = term["fencing_token"].as_u64().unwrap();
+        let Some(work) = log.get(&fencing_token) else { continue };
+        let Some((_, next_work)) = log.range(fencing_token + 1..).next() else { continue };
         let led = work.ended.unwrap() - work.began;
-        let gap = next.began - work.ended.unwrap();
+        let gap = next_work.began - work.ended.unwrap();
 
+        // In a row, the end reason stands between the length of the term and the gap.
         let (length_text, gap_text) = row.split_once("died or could not write").unwrap_or((row, ""));
-        let json_seconds = |name: &str| term[name].as_f64().map(|millis| millis / 1_000.0);
-        let differences = [
+        let json_seconds = |field: &str| term[field].as_f64().map(|millis| millis / 1_000.0);
+        let slacks_of_term = [
             seconds_after(length_text, "at least").map(|bound| led - bound),
             seconds_after(length_text, "at most").map(|bound| bound - led),
             seconds_after(gap_text, "at most").map(|bound| bound - gap),
             json_seconds("led_ms").map(|bound| led - bound),
             json_seconds("no_leader_ms").map(|bound| bound - gap),
         ];
-        for difference in differences.into_iter().flatten() {
-            if difference < -PRECISION {
+        for slack in slacks_of_term.into_iter().flatten() {
+            if slack < -PRECISION {
                 println!("seed {seed}: led {led:.3} s, gap {gap:.3} s, but: {row}");
             }
-            slack.push(difference);
+            slacks.push(slack);
         }
     }
-    slack
+    slacks
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn no_bound_contradicts_the_workers_after_lost_late_and_unseen_heartbeats() {
     let seeds = std::env::var("SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
-    let slack: Vec<f64> = (0..seeds).flat_map(|seed| slack_of_bounds(seed, true)).collect();
-    let false_bounds = slack.iter().filter(|slack| **slack < -PRECISION).count();
-    println!("{false_bounds} of {} bounds are false", slack.len());
+
+    let slacks: Vec<f64> = (0..seeds).flat_map(|seed| slack_of_bounds(seed, Incident::NetworkFaults)).collect();
+
+    let false_bounds = slacks.iter().filter(|slack| **slack < -PRECISION).count();
+    println!("{false_bounds} of {} bounds are false", slacks.len());
     assert_eq!(false_bounds, 0);
-    assert!(slack.len() >= 40, "only {} bounds were given", slack.len());
+    assert_in_range("the number of bounds", slacks.len(), 40..);
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn bounds_after_a_plain_crash_are_within_one_heartbeat() {
-    let slack: Vec<f64> = (0..3).flat_map(|seed| slack_of_bounds(seed, false)).collect();
-    println!("{slack:.2?}");
-    assert_eq!(slack.len(), 3 * 3 * 4, "each crash has a length and a gap, as text and as JSON");
-    // The text is rounded to a tenth of a second.
-    assert!(slack.iter().all(|slack| (-PRECISION..=HEARTBEAT + 0.1 + PRECISION).contains(slack)), "{slack:?}");
+    let seeds = [0, 1, 2];
+    // Each crash has a length and a gap, as text and as JSON.
+    let bounds_per_crash = 4;
+
+    let slacks: Vec<f64> = seeds.into_iter().flat_map(|seed| slack_of_bounds(seed, Incident::Crash)).collect();
+
+    println!("{slacks:.2?}");
+    assert_eq!(slacks.len(), seeds.len() * INCIDENTS * bounds_per_crash);
+    for slack in slacks {
+        assert_in_range("the slack of a bound", slack, -PRECISION..=HEARTBEAT + ROUNDING + PRECISION);
+    }
 }
 
 #[tokio::test]
 async fn bounds_are_not_rounded_past_the_truth() {
     let table = Place::with_table();
-    for _ in 0..3 {
-        table.run("run --name e --on-success exit -- true").ok();
-    }
-    let past = "1\n1 2026-01-01T00:00:00.000Z 2026-01-01T00:02:50.000Z expired web-1\
-                \n2 2026-01-01T00:05:00.000Z 2026-01-01T00:05:01.000Z shut_down web-2";
-    table.put_texts(&[("key", "e#terms"), ("recordVersionNumber", "v"), ("pastTerms", past)]).await;
-    let shown = table.run("history e").ok().stdout;
-    assert!(shown.contains("at least 2 min") && shown.contains("at most 3 min"), "170 s and 130 s: {shown}");
+    run_terms(&table, 3);
+    // The first term lasts for at least 170 s, and the gap after it for at most 130 s.
+    let terms = [
+        "1 2026-01-01T00:00:00.000Z 2026-01-01T00:02:50.000Z expired web-1",
+        "2 2026-01-01T00:05:00.000Z 2026-01-01T00:05:01.000Z shut_down web-2",
+    ];
+    put_past_terms(&table, &terms).await;
+
+    let history = table.run("history e").ok().stdout;
+
+    assert_contains(&history, "at least 2 min");
+    assert_contains(&history, "at most 3 min");
 }
 
 /// The lease lasts until the operator ends it, but the work has ended with the crash.
@@ -187,28 +239,34 @@ fn unlock_hides_no_outage() {
     leader.wait_for_status("/leader", 200);
     let follower = serve("web-2");
     follower.wait_for_status("/follower", 200);
-    drop(leader);
-    std::thread::sleep(Duration::from_secs(2));
-    table.run("unlock e --yes").ok();
+    let outage = Duration::from_secs(2);
 
+    drop(leader);
+    std::thread::sleep(outage);
+    table.run("unlock e --yes").ok();
     follower.wait_for_status("/leader", 200);
-    let gap = wait_for("the gap", || table.run("history e --json").json()["terms"][1]["no_leader_ms"].as_u64());
-    let shown = table.run("history e").ok().stdout;
-    assert!(gap >= 2_000 && shown.contains("at most"), "{gap}: {shown}");
+
+    let gap_ms = wait_for("the gap", || table.run("history e --json").json()["terms"][1]["no_leader_ms"].as_u64());
+    assert_in_range("the gap", Duration::from_millis(gap_ms), outage..);
+    assert_contains(table.run("history e").ok().stdout, "at most");
 }
 
 #[test]
 fn page_shows_a_lost_lease_among_the_heartbeats() {
+    const ELECTION_PAGE: &str = "/ui/election?name=e";
     let aws = Aws::start();
-    let (leader, viewer) = (Viewer::new(&aws), Viewer::new(&aws));
-    let _leader = Running::start(leader.command("--timing aggressive run e -- sleep 600"));
-    wait_until("the leader", || aws.table.run("status e").code == 0);
-    let _ui = viewer.ui();
-    viewer.page_with("election?name=e", "Lowest lease left", &[]);
+    let leader_host = Viewer::new(&aws);
+    let viewer = Viewer::new(&aws);
+    let _leader = Running::start(leader_host.command("--timing aggressive run e -- sleep 600"));
+    wait_until_held(&aws.table, "e");
+    let ui = viewer.start_ui();
+    ui.wait_for(ELECTION_PAGE, "Lowest lease left");
 
-    leader.network.hang();
-    viewer.page_with("election?name=e", "No leader", &[]);
-    leader.network.set_faults(Faults::default());
-    let page = viewer.page_with("election?name=e", ">current<", &[]);
-    assert!(page.contains("Lowest lease left: 0 %") && page.contains("lost"), "{page}");
+    leader_host.network.hang();
+    ui.wait_for(ELECTION_PAGE, "No leader");
+    leader_host.network.set_faults(Faults::default());
+
+    let page = ui.wait_for(ELECTION_PAGE, ">current<");
+    assert_contains(&page, "Lowest lease left: 0 %");
+    assert_contains(&page, "lost");
 }

@@ -1,11 +1,13 @@
-//! Types into real shells, presses the tab key, and looks at the words that the program then gets.
+//! Types command lines with the tab key into real shells, and checks the arguments that the program then gets.
 
 use std::io::{Read, Write};
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Place, finish, program, start_on_terminal, wait_for};
+use dynamo_elector_rig::cli::{Place, start_on_terminal, wait_for};
 
-/// What is typed, and what the shell makes of it.
+use crate::support::run_without_table;
+
+/// The typed arguments, and the arguments after completion.
 const LINES: [(&str, &str); 11] = [
     ("hist\t", "history"),
     ("run --restart-l\t", "run --restart-limit"),
@@ -20,48 +22,49 @@ const LINES: [(&str, &str); 11] = [
     ("cron billing my-cront\t", "cron billing my-crontab"),
 ];
 
-/// `start` starts the shell without the settings of this machine. `load` reads the completions from the file `script`.
-fn completes(shell: &str, start: &[&str], load: &str) {
+/// `options` make the shell ignore this machine's settings. The command `load` reads the completions from `./script`.
+#[track_caller]
+fn assert_completes(shell: &str, options: &[&str], load: &str) {
     let place = Place::new();
-    let mut print = program();
-    print.args(["completions", shell]);
-    place.write("script", &finish(print).ok().stdout);
+    place.write("script", &run_without_table(&format!("completions {shell}")).ok().stdout);
     place.write("my-crontab", "");
-    // It takes the place of the program.
-    place.write("bin/dynamo-elector", "#!/bin/sh\necho \"$*\" >> got\n");
+    // A stand-in for the program appends its arguments to the file `arguments`.
+    place.write("bin/dynamo-elector", "#!/bin/sh\necho \"$*\" >> arguments\n");
+
     let mut command = Command::new("sh");
-    command.args(["-c", r#"chmod +x bin/* && PATH="$PWD/bin:$PATH" exec setsid --ctty "$@""#, "sh", shell]).args(start);
-    command.current_dir(place.path()).env("HOME", place.path());
+    command.args(["-c", r#"chmod +x bin/* && PATH="$PWD/bin:$PATH" exec setsid --ctty "$@""#, "sh", shell]);
+    command.args(options).current_dir(place.path()).env("HOME", place.path());
     let (_shell, mut terminal) = start_on_terminal(command);
-    let (mut entered, mut screen) = (0, Vec::new());
     let mut enter = |line: &str| {
+        let earlier_calls = place.lines("arguments").len();
         writeln!(terminal, "{line}").unwrap();
-        entered += 1;
         wait_for(&format!("{shell} runs {line:?}"), || {
-            _ = terminal.read_to_end(&mut screen);
-            place.lines("got").get(entered - 1).cloned()
+            // The shell would block if nothing read its output.
+            _ = terminal.read_to_end(&mut Vec::new());
+            place.lines("arguments").get(earlier_calls).cloned()
         })
     };
     enter(&format!("{load}; dynamo-elector ready"));
-    let results = LINES.map(|(typed, expected)| (enter(&format!("dynamo-elector {typed}")), expected));
-    let wrong: Vec<_> = results.iter().filter(|(got, expected)| got != expected).collect();
-    assert!(wrong.is_empty(), "{shell}: {wrong:#?}");
+
+    for (typed, expected) in LINES {
+        assert_eq!(enter(&format!("dynamo-elector {typed}")), expected, "{shell} after {typed:?}");
+    }
 }
 
 #[test]
 #[ignore = "needs bash"]
 fn bash_completes_verbs_options_values_and_files() {
-    completes("bash", &["--norc", "-i"], "source ./script");
+    assert_completes("bash", &["--norc", "-i"], "source ./script");
 }
 
 #[test]
 #[ignore = "needs zsh"]
 fn zsh_completes_verbs_options_values_and_files() {
-    completes("zsh", &["-f", "-i"], "autoload -U compinit; compinit -u -D; source ./script");
+    assert_completes("zsh", &["-f", "-i"], "autoload -U compinit; compinit -u -D; source ./script");
 }
 
 #[test]
 #[ignore = "needs fish"]
 fn fish_completes_verbs_options_values_and_files() {
-    completes("fish", &["--no-config", "-i"], "source ./script");
+    assert_completes("fish", &["--no-config", "-i"], "source ./script");
 }

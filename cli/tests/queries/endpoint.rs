@@ -1,44 +1,53 @@
-//! Commands that reach their table over HTTP, with credentials that take their time.
+//! Commands that reach their table over HTTP, with slow credentials or unusual responses.
 
-use dynamo_elector_rig::cli::Done;
+use std::time::Duration;
+
+use dynamo_elector_rig::checks::assert_contains;
+use dynamo_elector_rig::cli::aws::Aws;
 use serde_json::json;
 
-use crate::aws::Aws;
+use crate::exit;
 
-/// Runs the program with a `credential_process` that takes so many seconds.
-fn run(aws: &Aws, seconds: f32, arguments: &str) -> Done {
+/// A mock of AWS with the profile `slow`, whose `credential_process` takes this long.
+fn aws_with_slow_profile(delay: Duration) -> Aws {
+    let aws = Aws::start();
     let keys = json!({ "Version": 1, "AccessKeyId": "test", "SecretAccessKey": "test" });
-    aws.write("keys", &format!("sleep {seconds}; echo '{keys}'"));
+    aws.write("keys", &format!("sleep {}; echo '{keys}'", delay.as_secs_f64()));
     aws.write(".aws/config", "[profile slow]\ncredential_process = sh keys\n");
-    aws.run(&format!("--profile slow {arguments}"))
+    aws
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn single_commands_wait_for_slow_credentials() {
-    let aws = Aws::start();
-    assert_eq!(run(&aws, 3.0, "lock k --try -- echo ran").ok().stdout, "ran\n");
-    run(&aws, 3.0, "status k").ends_with(1);
-    run(&aws, 3.0, "list").ok();
-    let doctor = run(&aws, 3.0, "doctor");
-    assert!(doctor.stdout.contains("is active"), "{doctor:?}");
+    let aws = aws_with_slow_profile(Duration::from_secs(3));
+
+    assert_eq!(aws.run("--profile slow lock k --try -- echo ran").ok().stdout, "ran\n");
+    aws.run("--profile slow status k").ends_with(exit::NO);
+    aws.run("--profile slow list").ok();
+    assert_contains(aws.run("--profile slow doctor").stdout, "is active");
 }
 
 #[test]
 fn global_table_is_refused_after_slow_credentials() {
-    let aws = Aws::start();
+    let aws = aws_with_slow_profile(Duration::from_millis(1_100));
     aws.edit_responses(|body| body.replace(r#""Table":{"#, r#""Table":{"Replicas":[{"RegionName":"us-east-1"}],"#));
-    let done = run(&aws, 1.1, "lock k -- echo ran");
-    assert!(done.stdout.is_empty() && done.stderr.contains("global table"), "{done:?}");
+
+    let refused = aws.run("--profile slow lock k -- echo ran");
+
+    assert_eq!(refused.stdout, "", "the command must not run");
+    assert_contains(refused.stderr, "global table");
 }
 
+/// Each response has a JSON member that the program does not know, and the table has no replica in another Region.
 #[test]
 fn new_members_and_global_table_of_one_region_are_accepted() {
-    let aws = Aws::start();
+    let aws = aws_with_slow_profile(Duration::ZERO);
     aws.edit_responses(|body| {
         let body = body.replace(r#""Table":{"#, r#""Table":{"GlobalTableVersion":"2019.11.21","#);
         body.replacen('{', r#"{"New":{"a":[1,"}"]},"#, 1)
     });
-    assert_eq!(run(&aws, 0.0, "lock k --try -- echo ran").ok().stdout, "ran\n");
-    run(&aws, 0.0, "list").ok();
+
+    assert_eq!(aws.run("--profile slow lock k --try -- echo ran").ok().stdout, "ran\n");
+    aws.run("--profile slow list").ok();
 }

@@ -1,16 +1,19 @@
 //! Reports and errors say which table they mean.
 
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Place, finish, program};
 use serde_json::Value;
 
-use crate::aws::Aws;
+use crate::exit;
 
 #[test]
 fn reports_name_the_file() {
     let place = Place::without_table();
+    // The second `table create` finds an existing table, and the second `table check` finds a problem.
     for line in ["table create", "table create", "table check", "table check --partition-key id"] {
-        let done = place.run(line);
-        assert!(done.stdout.contains("in the file locks.db"), "{line}: {done:?}");
+        let _case = case!(line);
+        assert_contains(place.run(line).stdout, "in the file locks.db");
     }
 }
 
@@ -19,8 +22,9 @@ fn reports_name_the_endpoint_however_it_was_set() {
     let aws = Aws::start();
     let url = format!("http://localhost:{}", aws.port);
     for setting in ["AWS_ENDPOINT_URL=", "AWS_ENDPOINT_URL_DYNAMODB=", "--endpoint-url "] {
-        let done = aws.run(&format!("{setting}{url} table create")).ok();
-        assert!(done.stdout.contains(&format!("locks at {url} (eu-west-1)")), "{setting}: {done:?}");
+        let _case = case!(setting);
+        let report = aws.run(&format!("{setting}{url} table create")).ok().stdout;
+        assert_contains(report, &format!("locks at {url} (eu-west-1)"));
     }
 }
 
@@ -28,33 +32,39 @@ fn reports_name_the_endpoint_however_it_was_set() {
 fn missing_table_names_the_region_and_asks_to_check_it_first() {
     let aws = Aws::start();
     for line in ["status e", "lock k -- true", "run e -- true", "table check"] {
+        let _case = case!(line);
         let done = aws.run(&format!("AWS_REGION=eu-west-3 --table other {line}"));
-        let text = done.stdout + &done.stderr;
-        assert!(text.contains("(eu-west-3); check the endpoint, the Region and --table first"), "{line}: {text}");
+        assert_contains(done.stdout + &done.stderr, "(eu-west-3); check the endpoint, the Region and --table first");
     }
 }
 
 #[test]
 fn error_about_an_option_names_its_variable_unless_the_option_was_typed() {
-    for (variable, value, line, is_named) in [
-        ("DYNAMO_ELECTOR_EMBEDDED", "locks.db", "table policy admin --region eu-west-1", true),
-        ("DYNAMO_ELECTOR_EMBEDDED", "/missing/locks.db", "list", true),
-        ("DYNAMO_ELECTOR_PROFILE", "work", "table policy admin --embedded locks.db", true),
-        ("DYNAMO_ELECTOR_TIMING", "slow", "table policy admin", true),
-        ("DYNAMO_ELECTOR_LEASE", "long", "table policy admin", true),
-        ("DYNAMO_ELECTOR_LEASE", "10s", "table policy admin --lease=long", false),
-    ] {
+    let error_with = |variable: &str, value: &str, line: &str| {
         let mut command = program();
         command.env(variable, value).args(line.split(' '));
-        let done = finish(command).ends_with(2);
-        assert_eq!(done.stderr.contains(variable), is_named, "{line}: {done:?}");
+        finish(command).ends_with(exit::UNKNOWN).stderr
+    };
+
+    for (variable, value, line) in [
+        ("DYNAMO_ELECTOR_EMBEDDED", "locks.db", "table policy admin --region eu-west-1"),
+        ("DYNAMO_ELECTOR_EMBEDDED", "/missing/locks.db", "list"),
+        ("DYNAMO_ELECTOR_PROFILE", "work", "table policy admin --embedded locks.db"),
+        ("DYNAMO_ELECTOR_TIMING", "slow", "table policy admin"),
+        ("DYNAMO_ELECTOR_LEASE", "long", "table policy admin"),
+    ] {
+        assert_contains(error_with(variable, value, line), variable);
     }
+
+    let about_typed_option = error_with("DYNAMO_ELECTOR_LEASE", "10s", "table policy admin --lease=long");
+    assert_lacks(about_typed_option, "DYNAMO_ELECTOR_LEASE");
 }
 
 #[test]
 fn policy_has_the_region_that_other_commands_use() {
     let aws = Aws::start();
     aws.write(".aws/config", "[default]\nregion = eu-north-1\n[profile work]\nregion = sa-east-1\n");
+
     for (settings, region) in [
         ("AWS_REGION=eu-west-3", "eu-west-3"),
         ("AWS_REGION=eu-west-3 --region us-east-2", "us-east-2"),
@@ -64,8 +74,9 @@ fn policy_has_the_region_that_other_commands_use() {
         ("AWS_REGION= --profile work", "sa-east-1"),
         ("AWS_REGION= AWS_PROFILE=missing", "REGION"),
     ] {
-        let done = aws.run(&format!("{settings} table policy observer")).ok();
-        let policy: Value = serde_json::from_str(&done.stdout).unwrap();
+        let printed = aws.run(&format!("{settings} table policy observer")).ok().stdout;
+
+        let policy: Value = serde_json::from_str(&printed).unwrap();
         let expected = format!("arn:aws:dynamodb:{region}:ACCOUNT:table/locks");
         assert_eq!(policy["Statement"][0]["Resource"], expected, "{settings}");
     }

@@ -10,6 +10,8 @@ mod credentials;
 mod dead_records;
 mod doctor;
 mod endpoint;
+mod exit;
+mod findings;
 mod history;
 mod hostile;
 mod instructions;
@@ -27,6 +29,7 @@ mod shared_file;
 mod short_lived;
 mod spelling;
 mod stopped;
+mod support;
 mod table;
 mod terminal;
 mod trouble;
@@ -37,10 +40,3 @@ mod watching;
 // The tests step the clock with LD_PRELOAD.
 #[cfg(target_os = "linux")]
 mod wrong_clocks;
-
-use dynamo_elector_rig::cli::aws;
-
-/// Whether the guard process releases the lease of a killed `run`. The portable guard lets that lease expire.
-fn guard_releases_lease() -> bool {
-    cfg!(target_os = "linux") && std::env::var_os("DYNAMO_ELECTOR_PORTABLE_GUARD").is_none()
-}

@@ -1,17 +1,24 @@
 //! A command that is almost right does the obvious thing, or names the cause and the right command.
 
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, wait_until};
+
+use crate::exit;
 
 #[test]
 fn is_leader_names_the_owner_when_it_is_given_the_id() {
     let place = Place::new();
     let _leader = place.supervise(&["--id", "web-1", "--lease", "1m"], "echo $ELECTION_OWNER >> owner; sleep 600");
     let owner = place.wait_for_line("owner", "");
-    for name in ["web-1", "WEB-1", &format!("web-1 ({owner})")] {
-        let done = place.run(&["is-leader", "e", "--owner", name]).ends_with(1);
-        assert!(done.stderr.contains(&format!("The owner of e is {owner}")), "{done:?}");
+
+    for id in ["web-1", "WEB-1", &format!("web-1 ({owner})")] {
+        let _case = case!(id);
+        let hint = place.run(&["is-leader", "e", "--owner", id]).ends_with(exit::NO).stderr;
+        assert_contains(hint, &format!("The owner of e is {owner}"));
     }
-    assert_eq!(place.run("is-leader e --owner web-2").ends_with(1).stderr, "", "a follower's script stays silent");
+
+    let on_follower = place.run("is-leader e --owner web-2").ends_with(exit::NO);
+    assert_eq!(on_follower.stderr, "", "a follower's script must stay silent");
 }
 
 #[test]
@@ -22,15 +29,15 @@ fn verbs_for_elections_recognise_groups_and_semaphores() {
     place.wait_for_line("log", "");
 
     for verb in ["status", "history", "pause -y", "resume", "hand-off", "unlock -y", "retire -y", "repair -y"] {
-        for (name, advice) in [("pool", "`list 'pool/*'`"), ("e", "`shards e pause SHARD...`")] {
-            let done = place.run(&format!("{verb} {name}")).ends_with(1);
-            assert!(done.stderr.contains(advice), "{verb} {name}: {done:?}");
-        }
+        let _case = case!(verb);
+        assert_contains(place.run(&format!("{verb} pool")).ends_with(exit::NO).stderr, "`list 'pool/*'`");
+        assert_contains(place.run(&format!("{verb} e")).ends_with(exit::NO).stderr, "`shards e pause SHARD...`");
     }
 }
 
-/// A table with the job `night`, which runs at 00:30 in Auckland. In UTC that is on the day before.
-fn with_job() -> Place {
+/// A table with the job `night`, which runs at 00:30 in Auckland from 1 to 3 June. In UTC, each run is on the day
+/// before.
+fn table_with_job() -> Place {
     let place = Place::new();
     place.write("crontab", "CRON_TZ=Pacific/Auckland\n#: name=night\n30 0 1-3 6 * true\n");
     let _cron = place.cron(&[]);
@@ -40,12 +47,12 @@ fn with_job() -> Place {
 
 #[test]
 fn jobs_without_a_subcommand_lists_them() {
-    assert!(with_job().run("jobs e").stdout.contains("night"));
+    assert_contains(table_with_job().run("jobs e").stdout, "night");
 }
 
 #[test]
 fn backfill_takes_whole_days_in_the_time_zone_of_the_job() {
-    let place = with_job();
+    let place = table_with_job();
     for (from, until, runs) in [
         ("2020-06-01", "2020-06-03", 3),
         ("2020-06-03", "2020-06-03", 1),
@@ -53,21 +60,23 @@ fn backfill_takes_whole_days_in_the_time_zone_of_the_job() {
         ("2020-06-01 00:30", "2020-06-02T00:29", 1),
         ("2020-06-01T00:00:00Z", "2020-06-03", 2),
     ] {
-        let done = place.run(&["jobs", "e", "backfill", "night", from, until, "--json"]).ok();
-        assert_eq!(done.json()["runs"], runs, "from {from} until {until}");
+        let backfill = place.run(&["jobs", "e", "backfill", "night", from, until, "--json"]).ok();
+        assert_eq!(backfill.json()["runs"], runs, "from {from} until {until}");
     }
 
+    // The range may end with today, although the end of today is in the future.
     let today = jiff::Timestamp::now().in_tz("Pacific/Auckland").unwrap().date();
     place.run(&format!("jobs e backfill night 2024-01-01 {today}")).ok();
-    assert!(place.run("jobs e backfill night 2024-01-01 2999-01-01").ends_with(2).stderr.contains("in the future"));
+    let refused = place.run("jobs e backfill night 2024-01-01 2999-01-01").ends_with(exit::UNKNOWN);
+    assert_contains(refused.stderr, "in the future");
 }
 
 #[test]
 fn unreadable_crontab_is_not_said_to_have_errors() {
     for file in ["missing", "."] {
-        let done = Place::new().run(&["cron", "e", file]).ends_with(125);
-        assert!(done.stderr.contains(&format!("can't read the crontab {file}: ")), "{done:?}");
-        assert!(!done.stderr.contains("has errors"), "{done:?}");
+        let error = Place::new().run(&["cron", "e", file]).ends_with(exit::FAILED).stderr;
+        assert_contains(&error, &format!("can't read the crontab {file}: "));
+        assert_lacks(&error, "has errors");
     }
 }
 
@@ -82,8 +91,8 @@ fn number_that_looks_like_milliseconds_gets_one_warning() {
         ("--lease 30", 0),
         ("--wait 3600", 0),
     ] {
-        let done = place.run(&format!("lock k {option} -- true")).ok();
-        assert_eq!(done.stderr.matches("seconds, which is").count(), warnings, "{option}: {done:?}");
+        let log = place.run(&format!("lock k {option} -- true")).ok().stderr;
+        assert_eq!(log.matches("seconds, which is").count(), warnings, "{option}: {log}");
     }
 }
 
@@ -99,10 +108,12 @@ fn help_says_what_exit_status_1_means_for_each_verb() {
         ("jobs absent list", "no jobs"),
         ("shards absent checkpoint 0", "no checkpoint"),
     ] {
-        place.run(line).ends_with(1);
+        let _case = case!(line);
+        place.run(line).ends_with(exit::NO);
+
         let help = place.run(&format!("{line} --help")).ok().stdout;
-        let codes = help.split_once("Exit codes:").unwrap().1;
-        assert!(codes.contains(meaning), "{line}: {codes}");
-        assert!(!codes.contains("No leader"), "{line}: {codes}");
+        let (_, exit_codes) = help.split_once("Exit codes:").unwrap();
+        assert_contains(exit_codes, meaning);
+        assert_lacks(exit_codes, "No leader");
     }
 }

@@ -1,13 +1,11 @@
-//! How the views name what they show, and what their scans cost.
+//! The names that the views give to elections, locks and processes, and the cost of their scans.
 
-use dynamo_elector_rig::cli::{Place, Running, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
+use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{Running, wait_for, wait_until};
 
-use crate::aws::Aws;
-use crate::viewer::Viewer;
-
-fn headline(page: &str) -> &str {
-    page.split_once("<h1>").unwrap().1.split_once("</h1>").unwrap().0
-}
+use crate::support::{assert_starts_with, text_between, wait_until_held};
+use crate::viewer::{UI, Ui, Viewer};
 
 #[test]
 fn locks_are_no_elections() {
@@ -15,11 +13,14 @@ fn locks_are_no_elections() {
     let _leaders = [aws.table.lead("billing", "web-1"), aws.table.lead("search", "web-2")];
     aws.table.run("lock report -- true").ok();
     let _holder = Running::start(aws.table.command("--owner ci lock deploy -- sleep 600"));
-    wait_until("the lock", || aws.table.run("status deploy").code == 0);
+    wait_until_held(&aws.table, "deploy");
+
     let viewer = Viewer::new(&aws);
-    let _ui = viewer.ui();
-    let page = viewer.page_with("", "All 2 elections have a leader", &["3 elections", "4 elections"]);
-    assert!(page.contains(">Lock</th>") && page.contains(">Holder</th>"), "{page}");
+    let ui = viewer.start_ui();
+
+    let page = ui.wait_for_without("/ui/", "All 2 elections have a leader", &["3 elections", "4 elections"]);
+    assert_contains(&page, ">Lock</th>");
+    assert_contains(&page, ">Holder</th>");
 }
 
 #[test]
@@ -31,59 +32,63 @@ fn several_troubles_have_one_headline() {
     table.write("crontab", "#: name=bill\n@every 1s exit 3\n");
     let _cron = table.logged(table.command("cron --name nightly crontab"));
     table.wait_for_line("output", "exit code 3");
-    wait_until("the group", || table.run("shards e list").stdout.contains("unowned"));
+    wait_until("a shard without an owner", || table.run("shards e list").stdout.contains("unowned"));
+
     let viewer = Viewer::new(&aws);
-    let _ui = viewer.ui();
+    let ui = viewer.start_ui();
     let troubles = ["Without an owner", "bill is failing", "sends no more heartbeats"];
-    let mut page = String::new();
-    wait_until("all troubles", || {
-        page = viewer.page("");
-        troubles.iter().all(|text| page.contains(text))
+    let page = wait_for("all troubles", || {
+        let page = ui.page("/ui/");
+        troubles.iter().all(|trouble| page.contains(trouble)).then_some(page)
     });
-    assert_eq!(headline(&page), "1 election, 1 crontab and 1 shard group need attention");
+
+    assert_eq!(text_between(&page, "<h1>", "</h1>"), "1 election, 1 crontab and 1 shard group need attention");
 }
 
+/// Each view shows a process as `ID (OWNER)`.
 #[test]
 fn process_is_shown_under_its_id() {
     let aws = Aws::start();
-    let start = |table: &Place, id: &str| {
+    let table = &aws.table;
+    let start = |id: &str| {
         let line = format!("--timing aggressive serve --name e --id {id} --drain 0s --listen unix:{id}.sock");
         Running::start(table.command(&line))
     };
-    let _first = start(&aws.table, "web-1");
-    wait_until("the leader", || aws.table.run("status e").code == 0);
-    let _second = start(&aws.table, "web-2");
-    wait_until("the transfer", || {
-        let done = aws.table.run("transfer e --to web-2");
-        assert!(done.code != 0 || done.stdout.starts_with("e: web-2 ("), "{done:?}");
-        done.code == 0
-    });
-    for line in ["list", "history e", "hand-off e"] {
-        let (shown, name) = (aws.table.run(line).ok().stdout, if line == "hand-off e" { "web-1 (" } else { "web-2 (" });
-        assert!(shown.contains(name), "{line}: {shown}");
-    }
+    let _first = start("web-1");
+    wait_until_held(table, "e");
+    let _second = start("web-2");
+
+    // The transfer is refused until the second candidate has started.
+    let transfer = wait_for("the transfer", || Some(table.run("transfer e --to web-2")).filter(|done| done.code == 0));
+    assert_starts_with(&transfer.stdout, "e: web-2 (");
+    assert_contains(table.run("list").ok().stdout, "web-2 (");
+    assert_contains(table.run("history e").ok().stdout, "web-2 (");
+    assert_contains(table.run("hand-off e").ok().stdout, "web-1 (");
+
     let viewer = Viewer::new(&aws);
-    let (_ui, _watch) = (viewer.ui(), aws.table.logged(viewer.command("watch e")));
-    aws.table.wait_for_line("output", "e: web-1 (");
-    viewer.page_with("", "class=\"owner\">web-1 (", &[]);
-    viewer.page_with("election?name=e", "<strong>web-1 (", &[]);
+    let ui = viewer.start_ui();
+    let _watch = table.logged(viewer.command("watch e"));
+    table.wait_for_line("output", "e: web-1 (");
+    ui.wait_for("/ui/", "class=\"owner\">web-1 (");
+    ui.wait_for("/ui/election?name=e", "<strong>web-1 (");
 }
 
-/// Histories are the largest items of a table, and no listing shows them.
+/// Histories are the largest items of a table. No listing shows them, but each scan pays for them.
 #[tokio::test]
 async fn scans_are_paced_by_what_they_consume() {
     let aws = Aws::start();
     let history = "x".repeat(350_000);
     for number in 0..12 {
-        aws.table
-            .put_texts(&[("key", &format!("e{number}#terms")), ("pastTerms", &history), ("isReleased", "1")])
-            .await;
+        let key = format!("e{number}#terms");
+        aws.table.put_texts(&[("key", &key), ("pastTerms", &history), ("isReleased", "1")]).await;
     }
+
+    // With the shorter time limits of other timings, a busy host would repeat a page of the scan.
     let viewer = Viewer::new(&aws);
-    // With shorter time limits, a busy host would repeat a page of the scan.
-    let _ui = aws.table.logged(viewer.command("--timing economy ui --listen unix:ui.sock"));
-    let page = viewer.page_with("", "a table scan", &[]);
-    let units: f64 = viewer.network.calls_since(0).iter().map(|call| call.units).sum();
-    assert!((1_000.0..1_100.0).contains(&units), "{units}");
-    assert!(page.contains("every 3 min (504000 read units per day)"), "{page}");
+    let ui = Ui::start(&aws.table, viewer.command(&format!("--timing economy {UI}")));
+    let page = ui.wait_for("/ui/", "a table scan");
+
+    let read_units: f64 = viewer.network.calls_since(0).iter().map(|call| call.units).sum();
+    assert_in_range("the read units of one scan", read_units, 1_000.0..1_100.0);
+    assert_contains(page, "every 3 min (504000 read units per day)");
 }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Place, on_terminal, wait_until};
 
-use crate::aws::Aws;
+use crate::exit;
 use crate::viewer::Viewer;
 
 #[test]
@@ -12,18 +14,21 @@ fn second_operator_learns_whose_pause_it_is() {
     let table = Place::new();
     let _replica = table.logged(table.command("run e -- sleep 600"));
     table.wait_for_line("output", "leading");
-    let first = table.run("pause e -y --by ci --reason migration-1").ok().stdout;
-    assert!(!first.contains("already"), "{first}");
+    let first_pause = table.run("pause e -y --by ci --reason migration-1").ok().stdout;
+    assert_lacks(first_pause, "already");
     table.wait_for_line("output", "ci has paused the election: migration-1");
 
     // Pipelines often share a name, and may share a reason.
     for options in ["--by bob", "--by ci --reason migration-1", "--keep-leader"] {
-        let second = table.run(&format!("pause e -y {options}")).ok().stdout;
-        assert!(second.contains("already paused by ci") && second.contains("migration-1"), "{options}: {second}");
+        let _case = case!(options);
+        let second_pause = table.run(&format!("pause e -y {options}")).ok().stdout;
+        assert_contains(&second_pause, "already paused by ci");
+        assert_contains(&second_pause, "migration-1");
     }
 
     let resumed = table.run("resume e --by bob").ok().stdout;
-    assert!(resumed.contains("paused by ci") && resumed.contains("migration-1"), "{resumed}");
+    assert_contains(&resumed, "paused by ci");
+    assert_contains(&resumed, "migration-1");
     table.wait_for_line("output", "the pause by ci has ended: migration-1");
     assert_eq!(table.run("resume e").ok().stdout, "e: not paused\n");
 }
@@ -31,9 +36,10 @@ fn second_operator_learns_whose_pause_it_is() {
 #[test]
 fn prompt_says_that_runs_are_stopped() {
     let table = Place::with_table();
-    let stops_runs = |line| on_terminal(&table, "", line, "n").ends_with(1).stdout.contains("stopped after the drain");
-    assert!(stops_runs("pause e"));
-    assert!(!stops_runs("pause e --keep-leader"));
+    let prompt_of = |line| on_terminal(&table, "", line, "n").ends_with(exit::NO).stdout;
+
+    assert_contains(prompt_of("pause e"), "stopped after the drain");
+    assert_lacks(prompt_of("pause e --keep-leader"), "stopped after the drain");
 }
 
 #[test]
@@ -47,13 +53,13 @@ fn paused_crontab_needs_no_attention() {
     wait_until("a late job", || !table.run("jobs e list --json").json()["jobs"][0]["overdue_ms"].is_null());
 
     let viewer = Viewer::new(&aws);
-    let _ui = viewer.ui();
-    viewer.page_with("jobs?name=e", "after the resume", &["overdue"]);
-    viewer.page_with("", "e is paused", &["attention"]);
+    let ui = viewer.start_ui();
+    ui.wait_for_without("/ui/jobs?name=e", "after the resume", &["overdue"]);
+    ui.wait_for_without("/ui/", "e is paused", &["attention"]);
 
-    // The cached jobs are still those of the pause.
+    // After the resume, `ui` still has the late jobs of the pause in its cache.
     table.run("resume e").ok();
-    viewer.page_with("", "e has a leader", &["overdue", "No leader since"]);
+    ui.wait_for_without("/ui/", "e has a leader", &["overdue", "No leader since"]);
 }
 
 #[test]
@@ -62,9 +68,10 @@ fn job_waits_for_no_drain_that_is_over() {
     table.write("crontab", "#: name=slow\n@every 1s echo >> began; exec sleep 600\n");
     let _cron = table.with_timing("aggressive").cron(&["--drain", "4s"]);
     table.wait_for_line("began", "");
+
     table.run("pause e -y").ok();
-    let jobs = table.run("jobs e list").stdout;
-    assert!(jobs.contains("needs a leader"), "{jobs}");
+
+    assert_contains(table.run("jobs e list").stdout, "needs a leader");
 }
 
 #[test]
@@ -80,31 +87,37 @@ fn job_waits_for_its_repeated_run_after_a_drain() {
     table.run("pause e -y").ok();
     table.run("resume e").ok();
     table.wait_for_line("began", "attempt-2");
-    let while_running = list_jobs();
+    assert_contains(list_jobs(), "after the run");
 
     table.write("fail", "");
     wait_until("the run to wait for its retry", || list_jobs().contains("retrying"));
     let while_retrying = list_jobs();
-
-    assert!(while_running.contains("after the run"), "{while_running}");
-    assert!(while_retrying.contains("after the run"), "{while_retrying}");
-    assert!(while_retrying.contains("retrying, in "), "{while_retrying}");
+    assert_contains(&while_retrying, "after the run");
+    assert_contains(&while_retrying, "retrying, in ");
 }
 
 #[test]
 fn outcome_of_a_request_is_shown_only_while_it_holds() {
+    struct Case {
+        request: &'static str,
+        outcome: &'static str,
+        /// A command after which the outcome is no longer true.
+        undo: &'static str,
+    }
+    let cases = [
+        Case { request: "transfer?to=web-1&name=e&by=alice", outcome: "Done: web-1 leads", undo: "resign e" },
+        Case { request: "pause?name=e&by=alice", outcome: "Done: paused by alice", undo: "resume e" },
+    ];
     let table = Place::new();
     let replica = table.serve("web-1", &["--drain", "0s", "--name", "e"]);
     replica.wait_for_status("/leader", 200);
     let page = || replica.server.get("/ui/election?name=e").body;
 
-    for (request, outcome, undo) in
-        [("transfer?to=web-1&", "Done: web-1 leads", "resign e"), ("pause?", "Done: paused by alice", "resume e")]
-    {
-        replica.server.post(&format!("/v1/operator/{request}name=e&by=alice"));
+    for Case { request, outcome, undo } in cases {
+        replica.server.post(&format!("/v1/operator/{request}"));
         wait_until(outcome, || page().contains(outcome));
         std::thread::sleep(Duration::from_secs(1));
-        assert!(page().contains(outcome), "{}", page());
+        assert_contains(page(), outcome);
 
         table.run(undo).ok();
         wait_until("a page without the outcome", || !page().contains(outcome));

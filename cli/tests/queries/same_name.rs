@@ -1,43 +1,36 @@
-//! One name is an election and a group of shards, as during and after a move from `run` to `run --shards`.
+//! One name is both an election and a group of shards, as during and after a move from `run` to `run --shards`.
 
-use dynamo_elector_rig::cli::{Place, Running, wait_for, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{Place, Running, wait_for};
 use rustix::process::Signal;
 
-use crate::aws::Aws;
+use crate::exit;
+use crate::support::{shut_down, start_two_shards, wait_until_held};
 use crate::viewer::Viewer;
 
 const ADVICE: &str = "`shards e pause SHARD...`";
 
-fn start_shards(table: &Place) -> Running {
-    let options = ["--shards", "2", "--rebalance-delay", "0"];
-    let member = table.with_timing("aggressive").supervise(&options, "echo runs >> shards; sleep 600");
-    wait_until("the shards", || table.lines("shards").len() == 2);
-    member
-}
-
-fn stop(mut process: Running) {
-    process.signal(Signal::TERM);
-    process.ended();
-}
-
 #[test]
 fn no_verb_is_content_with_the_old_record_while_the_group_works() {
     let table = Place::with_table();
-    stop(table.lead("e", "web-1"));
-    let _member = start_shards(&table);
+    shut_down(table.lead("e", "web-1"));
+    let _member = start_two_shards(&table);
 
     let verbs =
         ["pause -y", "pause -y --keep-leader", "resume", "status", "history", "hand-off", "unlock -y", "repair -y"];
     for verb in verbs {
-        let done = table.run(&format!("{verb} e")).ends_with(1);
-        assert!(done.stdout.contains(ADVICE) || done.stderr.contains(ADVICE), "{verb}: {done:?}");
+        let _case = case!(verb);
+        let refused = table.run(&format!("{verb} e")).ends_with(exit::NO);
+        assert_contains(refused.stdout + &refused.stderr, ADVICE);
     }
-    assert_eq!(table.run("pause e -y --json").ends_with(1).json()["outcome"], "refused");
-    assert!(table.run("status e --json").ends_with(1).json()["problem"].as_str().unwrap().contains(ADVICE));
+    assert_eq!(table.run("pause e -y --json").ends_with(exit::NO).json()["outcome"], "refused");
+    let status = table.run("status e --json").ends_with(exit::NO).json();
+    assert_contains(status["problem"].as_str().unwrap(), ADVICE);
 
-    // The old record can be cleaned up, and hides the group no more afterwards than before.
-    assert!(table.run("retire e -y").ok().stderr.contains(ADVICE));
-    table.run("pause e -y").ends_with(1);
+    // The old record can be retired. `pause` still objects afterwards, until the shards are paused too.
+    assert_contains(table.run("retire e -y").ok().stderr, ADVICE);
+    table.run("pause e -y").ends_with(exit::NO);
     table.run("doctor e").ok();
     table.run("shards e pause 0 1").ok();
     table.run("pause e -y").ok();
@@ -48,38 +41,43 @@ fn each_surface_objects_while_both_work() {
     let aws = Aws::start();
     let table = &aws.table;
     let _leader = table.lead("e", "web-1");
-    let _member = start_shards(table);
+    let _member = start_two_shards(table);
 
-    let doctor = table.run("doctor e").ends_with(1);
-    assert!(doctor.stdout.contains("both an election and a group of shards"), "{doctor:?}");
+    assert_contains(table.run("doctor e").ends_with(exit::NO).stdout, "both an election and a group of shards");
     let viewer = Viewer::new(&aws);
-    let _ui = viewer.ui();
-    viewer.page_with("", "e needs attention", &[]);
+    let ui = viewer.start_ui();
+    ui.wait_for("/ui/", "e needs attention");
 
-    let paused = table.run("shards e pause 0").ends_with(1);
-    assert!(paused.stdout.contains("web-1") && paused.stdout.contains("`pause e`"), "{paused:?}");
+    // A pause of a shard warns that the election's leader still works.
+    let warning = table.run("shards e pause 0").ends_with(exit::NO).stdout;
+    assert_contains(&warning, "web-1");
+    assert_contains(&warning, "`pause e`");
 
-    let server = table.serve("other", &["--name", "other"]);
-    let accepted = server.server.post("/v1/operator/pause?name=e&by=alice");
+    // A pause over HTTP stops the leader, but counts as refused, because shard 1 still works.
+    let sidecar = table.serve("other", &["--name", "other"]);
+    let accepted = sidecar.server.post("/v1/operator/pause?name=e&by=alice");
     let report = wait_for("the outcome", || {
-        Some(server.server.get(accepted.header("location").unwrap()).json()).filter(|it| !it["ended_ms_ago"].is_null())
+        let report = sidecar.server.get(accepted.header("location").unwrap()).json();
+        (!report["ended_ms_ago"].is_null()).then_some(report)
     });
     assert_eq!(report["outcome"], "refused", "{report}");
-    assert!(report["message"].as_str().unwrap().contains("web-1 has stopped its work"), "{report}");
+    assert_contains(report["message"].as_str().unwrap(), "web-1 has stopped its work");
+
     table.run("shards e pause 1").ok();
 }
 
-/// The service has moved back from shards, and its members have left or were killed.
+/// The service has moved back from shards to an election, and the group's members have left or were killed.
 #[test]
 fn abandoned_group_stops_no_script() {
     for signal in [Signal::TERM, Signal::KILL] {
+        let _case = case!(signal);
         let table = Place::with_table();
-        let mut member = start_shards(&table);
+        let mut member = start_two_shards(&table);
         member.signal(signal);
         member.ended();
         let _leader = table.lead("e", "web-1");
-        let paused = table.run("pause e -y").ok();
-        assert!(paused.stdout.contains("group of shards"), "{paused:?}");
+
+        assert_contains(table.run("pause e -y").ok().stdout, "group of shards");
         table.run("resume e").ok();
     }
 }
@@ -87,28 +85,32 @@ fn abandoned_group_stops_no_script() {
 #[test]
 fn lock_around_a_maintenance_is_no_work_of_the_group() {
     let table = Place::with_table();
-    let _member = start_shards(&table);
-    let _lock = Running::start(table.command("lock e -- sleep 600"));
-    wait_until("the lock", || table.run("status e").code == 0);
+    let _member = start_two_shards(&table);
+    let _holder = Running::start(table.command("lock e -- sleep 600"));
+    wait_until_held(&table, "e");
+
     table.run("shards e pause 0 1").ok();
 }
 
 #[test]
 fn plain_election_costs_one_more_read_which_may_be_denied() {
     let aws = Aws::start();
-    stop(aws.table.lead("billing", "web-1"));
-    let keys = || aws.calls().iter().filter_map(|call| call.key().map(str::to_owned)).collect::<Vec<_>>();
-
-    for role in ["admin", "candidate"] {
+    shut_down(aws.table.lead("billing", "web-1"));
+    let take_keys = || aws.calls().iter().filter_map(|call| call.key().map(str::to_owned)).collect::<Vec<_>>();
+    let pause_and_resume_as = |role: &str| {
         aws.assume(role);
-        let paused = aws.run("pause billing -y").ok();
-        assert_eq!(keys(), ["billing", "billing", "billing", "billing#shards"], "{role}");
-        assert_eq!(paused.stdout.contains("can't read"), role == "candidate", "{paused:?}");
+        let report = aws.run("pause billing -y").ok().stdout;
+        assert_eq!(take_keys(), ["billing", "billing", "billing", "billing#shards"], "{role}");
         aws.run("resume billing").ok();
-        keys();
-    }
+        take_keys();
+        report
+    };
+
+    // A candidate may not read the shard map.
+    assert_lacks(pause_and_resume_as("admin"), "can't read");
+    assert_contains(pause_and_resume_as("candidate"), "can't read");
 
     aws.assume("observer");
-    assert_eq!(aws.run("status billing").ends_with(1).stderr, "");
-    assert_eq!(keys(), ["billing", "billing#shards"]);
+    assert_eq!(aws.run("status billing").ends_with(exit::NO).stderr, "");
+    assert_eq!(take_keys(), ["billing", "billing#shards"]);
 }

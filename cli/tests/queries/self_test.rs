@@ -1,27 +1,53 @@
-//! `doctor --self-test`, on stores and roles that are sound, and on some that are not.
+//! `doctor --self-test`, with correct and with faulty stores and roles.
 
 use std::collections::HashSet;
 use std::sync::Mutex;
 
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Done, Place};
 use serde_json::{Value, json};
 
-use crate::aws::{Aws, Call};
-use crate::doctor::check;
+use crate::exit;
+use crate::findings::{assert_checked, assert_result, checks};
+use crate::support::column;
 
 const STEPS: [&str; 8] = ["permissions", "responses", "claims", "heartbeat", "takeover", "fence", "handoff", "pause"];
 
+/// The checks whose results depend on the machine and its load.
+const MACHINE_CHECKS: [&str; 4] = ["clock", "cpu", "latency", "writes"];
+
+/// Each check that is not `ok`, as a JSON text. The checks of the machine are left out.
+#[track_caller]
+fn failed_checks(report: &Done) -> Vec<String> {
+    let is_of_machine = |check: &Value| MACHINE_CHECKS.contains(&check["check"].as_str().unwrap());
+    let has_failed = |check: &&Value| check["result"] != "ok" && !is_of_machine(check);
+    checks(report).iter().filter(has_failed).map(Value::to_string).collect()
+}
+
+#[track_caller]
+fn assert_no_check_failed(report: &Done) {
+    let failed = failed_checks(report);
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
 #[test]
 fn self_test_passes_after_one_that_was_interrupted() {
+    // An interrupted self-test can leave its scratch record paused.
     let table = Place::with_table();
     table.run("lock dynamo-elector-doctor#self-test -- true").ok();
     table.run("pause dynamo-elector-doctor#self-test --yes").ok();
     table.run("lock dynamo-elector-doctor -- true").ok();
-    let done = table.run("doctor --name dynamo-elector-doctor --self-test");
-    assert!(done.stdout.contains("ok      record"), "{done:?}");
-    assert!(STEPS.iter().all(|step| done.stdout.contains(&format!("ok      {step}"))), "{done:?}");
-    assert!(done.stderr.contains("waiting for the lease"), "{done:?}");
-    assert_eq!(table.run("list --json").ok().json()["records"].as_array().unwrap().len(), 1, "no scratch item");
+
+    let report = table.run("doctor --name dynamo-elector-doctor --self-test");
+
+    assert_contains(&report.stdout, "ok      record");
+    for step in STEPS {
+        assert_contains(&report.stdout, &format!("ok      {step}"));
+    }
+    assert_contains(&report.stderr, "waiting for the lease");
+    let list = table.run("list --json").ok().json();
+    assert_eq!(column(&list["records"], "name"), ["dynamo-elector-doctor"], "`list` must show no scratch record");
 }
 
 #[test]
@@ -29,38 +55,46 @@ fn self_test_passes_after_one_that_was_interrupted() {
 fn self_test_passes_as_a_candidate_and_changes_no_election() {
     let aws = Aws::start();
     aws.assume("candidate");
-    let done = aws.run("--fence-record --lease-format java doctor --self-test --name billing --json");
-    for step in STEPS.iter().chain(&["credentials", "region", "endpoint", "replication", "record"]) {
-        assert_eq!(check(&done, step).0, "ok", "{step}: {done:?}");
+
+    let report = aws.run("--fence-record --lease-format java doctor --self-test --name billing --json");
+
+    for check in STEPS.iter().chain(&["credentials", "region", "endpoint", "replication", "record"]) {
+        assert_result(&report, check, "ok");
     }
-    assert!(done.stdout.contains("key EXPORTED") && done.stdout.contains(&format!(":{}/", aws.port)), "{done:?}");
-    let calls = aws.calls();
-    let writes = calls.iter().filter(|call| call.action == "UpdateItem");
-    let mut real = writes.filter(|call| !call.key().unwrap().starts_with("billing#self-test")).peekable();
-    assert!(real.peek().is_some(), "no write outside the self-test: {calls:?}");
-    for call in real {
-        assert_eq!(call.body["UpdateExpression"], "REMOVE doctorProbe");
+    assert_contains(&report.stdout, "key EXPORTED");
+    assert_contains(&report.stdout, &format!(":{}/", aws.port));
+    assert_contains(&report.stdout, "not granted: scheduler, which `cron` needs");
+
+    // Outside of its scratch records, `doctor` writes only to probe permissions.
+    let mut probes = aws.calls();
+    probes.retain(|call| call.action == "UpdateItem" && !call.key().unwrap().starts_with("billing#self-test"));
+    assert!(!probes.is_empty(), "`doctor` has probed no permission");
+    for probe in probes {
+        assert_eq!(probe.body["UpdateExpression"], "REMOVE doctorProbe");
     }
-    assert!(done.stdout.contains("not granted: scheduler, which `cron` needs"), "{done:?}");
     assert_eq!(aws.table.run("status billing --json").json()["state"], "absent");
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn self_test_names_the_condition_that_a_store_ignores() {
-    for (part, step) in [(":ten", "responses"), ("#pause)", "claims"), ("selfTestFence", "fence")] {
+    for (marker, failing_step) in [(":ten", "responses"), ("#pause)", "claims"), ("selfTestFence", "fence")] {
+        // The store treats the condition of each request with the marker as true.
         let aws = Aws::start();
         aws.rule(move |call| {
-            if call.body.to_string().contains(part) {
+            if call.body.to_string().contains(marker) {
                 let condition = call.body["ConditionExpression"].as_str().unwrap();
                 call.body["ConditionExpression"] = json!(format!("{condition} OR attribute_not_exists(anything)"));
             }
             true
         });
-        let done = aws.run("doctor --self-test --name billing --json").ends_with(1);
-        assert_eq!(check(&done, step).0, "problem", "{done:?}");
-        let is_real_write = |call: &Call| call.action == "UpdateItem" && call.key() != Some("billing#self-test");
-        assert!(!aws.calls().iter().any(is_real_write), "such a store might apply a probe");
+
+        let report = aws.run("doctor --self-test --name billing --json").ends_with(exit::NO);
+
+        assert_result(&report, failing_step, "problem");
+        let mut probes = aws.calls();
+        probes.retain(|call| call.action == "UpdateItem" && call.key() != Some("billing#self-test"));
+        assert!(probes.is_empty(), "such a store might apply a probe, so `doctor` must send none: {probes:?}");
     }
 }
 
@@ -68,70 +102,86 @@ fn self_test_names_the_condition_that_a_store_ignores() {
 fn doctor_finds_a_role_that_cannot_write() {
     let aws = Aws::start();
     aws.assume("observer");
+
     for line in ["doctor --name billing", "doctor --name billing --self-test"] {
-        let done = aws.run(line).ends_with(1);
-        assert!(done.stdout.contains("problem permissions dynamodb:UpdateItem is denied for billing\n"), "{done:?}");
+        let report = aws.run(line).ends_with(exit::NO).stdout;
+        assert_contains(report, "problem permissions dynamodb:UpdateItem is denied for billing\n");
     }
 }
 
-/// The findings that are not about this machine, and not `ok`.
-fn troubles(done: &Done) -> Vec<String> {
-    let report = done.json();
-    let of_machine = |check: &Value| ["clock", "cpu", "latency", "writes"].contains(&check["check"].as_str().unwrap());
-    let checks = report["checks"].as_array().unwrap().iter();
-    checks.filter(|check| check["result"] != "ok" && !of_machine(check)).map(Value::to_string).collect()
+/// `policies` has one or more names, with blanks between them.
+#[track_caller]
+fn assert_self_test_passes(policies: &str, options: &str) {
+    let _case = case!(policies, options);
+    let aws = Aws::start();
+    aws.assume(policies);
+
+    let report = aws.run(&format!("doctor --self-test --name billing --json {options}"));
+
+    assert_no_check_failed(&report);
+    assert_result(&report, "pause", "ok");
+    for policy in policies.split(' ') {
+        assert_contains(&report.stdout, &format!("{policy} is granted for billing"));
+    }
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn self_test_passes_under_each_role() {
-    let passes = |policies: &str, line: &str| {
-        let aws = Aws::start();
-        aws.assume(policies);
-        let done = aws.run(&format!("doctor --self-test --name billing --json {line}"));
-        assert!(troubles(&done).is_empty() && check(&done, "pause").0 == "ok", "{policies} {line}: {done:?}");
-        for policy in policies.split(' ') {
-            assert!(done.stdout.contains(&format!("{policy} is granted for billing")), "{done:?}");
-        }
-    };
     std::thread::scope(|scope| {
-        scope.spawn(|| passes("candidate scheduler", ""));
-        scope.spawn(|| passes("shard-member", "--fence-record"));
-        scope.spawn(|| passes("lock-user", "--fence-record"));
+        scope.spawn(|| assert_self_test_passes("candidate scheduler", ""));
+        scope.spawn(|| assert_self_test_passes("shard-member", "--fence-record"));
+        scope.spawn(|| assert_self_test_passes("lock-user", "--fence-record"));
     });
+
+    // These roles hold no lease.
     let aws = Aws::start();
     for role in ["observer", "viewer", "schedule-operator", "shard-operator"] {
+        let _case = case!(role);
         aws.assume(role);
-        let done = aws.run(&format!("doctor --self-test --name billing --json --role {role}"));
-        assert!(troubles(&done).is_empty(), "{done:?}");
+        assert_no_check_failed(&aws.run(&format!("doctor --self-test --name billing --json --role {role}")));
+    }
+}
+
+/// Takes each grant away from the policies of a role in turn, and checks that `doctor` names the missing grant.
+#[track_caller]
+fn assert_each_missing_grant_is_named(role: &str, policies: &str) {
+    let aws = Aws::start();
+    let doctor = format!("doctor --name billing --role {role} --json");
+    let all_grants = aws.policies(policies, "billing");
+    aws.enforce(all_grants.clone());
+    assert_lacks(aws.run(&doctor).stdout, "denied");
+
+    for (action, key_pattern, other_grants) in all_grants.without_each_grant() {
+        // The case of the scheduler already covers the grants that a fenced writer has as a candidate.
+        if role == "fenced-writer" && action != "ConditionCheckItem" {
+            continue;
+        }
+        let _case = case!(role, action, key_pattern);
+        aws.enforce(other_grants);
+
+        let report = aws.run(&doctor);
+
+        // `doctor` probes a pattern with the key that has 0 for each wildcard.
+        let finding = match key_pattern {
+            Some(pattern) => format!("{action} is denied for {}\"", pattern.replace(['*', '?'], "0")),
+            None => action,
+        };
+        assert_ne!(report.code, 0, "{report:?}");
+        assert_contains(failed_checks(&report).join("\n"), &finding);
+        // A denial must not end `doctor` before its checks of the machine.
+        assert_checked(&report, "pidfd");
     }
 }
 
 #[test]
 #[ignore = "long: `just deep` runs it"]
 fn doctor_names_each_grant_that_is_taken_away() {
-    let check_role = |role: &str, policies: &str| {
-        let aws = Aws::start();
-        let line = format!("doctor --name billing --role {role} --json");
-        let iam = aws.policies(policies, "billing");
-        aws.enforce(iam.clone());
-        assert!(!aws.run(&line).stdout.contains("denied"), "{role}");
-        // Those of a candidate are taken from the scheduler already.
-        let is_new = |action: &String| role != "fenced-writer" || action == "ConditionCheckItem";
-        for (action, pattern, reduced) in iam.without_each_grant().into_iter().filter(|(action, ..)| is_new(action)) {
-            aws.enforce(reduced);
-            let done = aws.run(&line);
-            let key = pattern.map(|pattern| format!("{action} is denied for {}\"", pattern.replace(['*', '?'], "0")));
-            let named = key.unwrap_or(action);
-            assert!(done.code != 0 && troubles(&done).iter().any(|text| text.contains(&named)), "{named}: {done:?}");
-            assert!(!check(&done, "pidfd").0.is_null(), "a check was skipped: {done:?}");
-        }
-    };
     std::thread::scope(|scope| {
-        scope.spawn(|| check_role("scheduler", "candidate scheduler"));
-        scope.spawn(|| check_role("shard-member", "shard-member"));
-        scope.spawn(|| check_role("lock-user", "lock-user"));
-        scope.spawn(|| check_role("fenced-writer", "candidate fenced-writer"));
+        scope.spawn(|| assert_each_missing_grant_is_named("scheduler", "candidate scheduler"));
+        scope.spawn(|| assert_each_missing_grant_is_named("shard-member", "shard-member"));
+        scope.spawn(|| assert_each_missing_grant_is_named("lock-user", "lock-user"));
+        scope.spawn(|| assert_each_missing_grant_is_named("fenced-writer", "candidate fenced-writer"));
     });
 }
 
@@ -139,36 +189,43 @@ fn doctor_names_each_grant_that_is_taken_away() {
 fn self_test_names_the_policy_of_an_incomplete_role() {
     let aws = Aws::start();
     aws.assume("shard-member");
-    let done = aws.run("doctor --name billing");
-    assert!(done.stdout.contains("shard-member is granted") && !done.stdout.contains("candidate"), "{done:?}");
-    let mut reduced = aws.policies("shard-member", "billing").without_each_grant().into_iter();
-    let is_it = |action: &str, key: Option<&str>| action == "UpdateItem" && key == Some("billing#member#*");
-    aws.enforce(reduced.find(|(action, key, _)| is_it(action, key.as_deref())).unwrap().2);
-    let done = aws.run("doctor --name billing --self-test").ends_with(1);
-    for text in ["UpdateItem is denied for billing#member#0", "table policy shard-member", "problem self-test"] {
-        assert!(done.stdout.contains(text), "{text}: {done:?}");
-    }
+    let with_all_grants = aws.run("doctor --name billing").stdout;
+    assert_contains(&with_all_grants, "shard-member is granted");
+    assert_lacks(&with_all_grants, "candidate");
+
+    let mut reductions = aws.policies("shard-member", "billing").without_each_grant().into_iter();
+    let (_, _, other_grants) = reductions
+        .find(|(action, key_pattern, _)| action == "UpdateItem" && key_pattern.as_deref() == Some("billing#member#*"))
+        .unwrap();
+    aws.enforce(other_grants);
+
+    let report = aws.run("doctor --name billing --self-test").ends_with(exit::NO).stdout;
+    assert_contains(&report, "UpdateItem is denied for billing#member#0");
+    assert_contains(&report, "table policy shard-member");
+    assert_contains(&report, "problem self-test");
 }
 
 #[test]
 #[ignore = "long: the gate runs it"]
 fn self_test_finds_responses_that_lack_what_recovery_needs() {
-    // A store that leaves the item out of a refusal.
     let aws = Aws::start();
+    let run_self_test = || aws.run("doctor --self-test --name billing").ends_with(exit::NO).stdout;
+
+    // The store leaves the item out of a refusal.
     aws.rule(|call| {
         call.body.as_object_mut().unwrap().remove("ReturnValuesOnConditionCheckFailure");
         true
     });
-    let done = aws.run("doctor --self-test --name billing").ends_with(1);
-    assert!(done.stdout.contains("a refused write does not return the item"), "{done:?}");
-    // A store whose UPDATED_NEW has only the values that a write has changed.
-    let seen = Mutex::new(HashSet::new());
+    assert_contains(run_self_test(), "a refused write does not return the item");
+
+    // For UPDATED_NEW, the store returns only the values that a write has changed. A repeated write changes none.
+    let earlier_requests = Mutex::new(HashSet::new());
     aws.rule(move |call| {
-        if !seen.lock().unwrap().insert(call.body.to_string()) && call.body["ReturnValues"] == "UPDATED_NEW" {
+        let is_repeated = !earlier_requests.lock().unwrap().insert(call.body.to_string());
+        if is_repeated && call.body["ReturnValues"] == "UPDATED_NEW" {
             call.body["ReturnValues"] = json!("NONE");
         }
         true
     });
-    let done = aws.run("doctor --self-test --name billing").ends_with(1);
-    assert!(done.stdout.contains("a repeated heartbeat lacks its version"), "{done:?}");
+    assert_contains(run_self_test(), "a repeated heartbeat lacks its version");
 }

@@ -1,105 +1,144 @@
-//! The file of the embedded engine excludes a second holder, however processes reach it.
+//! A lock in a file of the embedded engine has one holder, whichever path the processes use for the file.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use dynamo_elector::{Embedded, Lock, LockClient, Timing};
+use dynamo_elector::{Embedded, ErrorKind, Lock, LockClient, Timing};
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Done, Place, finish, program, wait_for};
 use dynamo_elector_rig::simulated::support::text;
 
-/// Holds `k` in this process, with a lease that outlasts a loaded machine.
-async fn hold(file: &Path) -> Lock {
+use crate::exit;
+
+const TRY_LOCK: &str = "lock k --try -- true";
+
+/// Acquires the lock `k` in this process, with a lease that is long enough for a loaded machine.
+async fn acquire(file: &Path) -> Lock {
     let timing = Timing::builder().lease(Duration::from_secs(20)).heartbeat(Duration::from_millis(500));
     let locks = LockClient::embedded(&Embedded::open(file).unwrap(), "locks").timing(timing.build().unwrap());
     locks.build().await.unwrap().acquire("k").await.unwrap()
 }
 
-/// Another process runs this, in the folder of the table.
-fn run_on(table: &Place, file: &str, arguments: &str) -> Done {
+/// Tries the lock `k` in another process, with a path that is relative to the table's folder.
+fn try_lock_through(table: &Place, path: &str) -> Done {
     let mut command = program();
-    command.args(["--embedded", file]).args(arguments.split(' ')).current_dir(table.path());
+    command.args(["--embedded", path]).args(TRY_LOCK.split(' ')).current_dir(table.path());
     finish(command)
 }
-
-const TRY: &str = "lock k --try -- true";
 
 #[tokio::test]
 async fn file_that_is_opened_again_has_one_holder() {
     let table = Place::with_table();
-    let lock = hold(&table.file()).await;
-    let link = table.file().with_file_name("link.db");
+    let lock = acquire(&table.file()).await;
+    let link = table.path().join("link.db");
     symlink("locks.db", &link).unwrap();
-    let _second = Embedded::open(table.file()).unwrap();
+
+    // Closing the file must not drop the holder's file locks. Otherwise the next process would take itself for the last
+    // user of the file, and would delete the write-ahead log at its end.
+    let _second_engine = Embedded::open(table.file()).unwrap();
     drop(Embedded::open(link).unwrap());
-    // A process that believes to be the last one deletes the log when it closes the file.
     table.run("doctor");
     table.run("list").ok();
     table.run("table create").ok();
+
     for path in ["locks.db", "./link.db", "file:locks.db"] {
-        run_on(&table, path, TRY).ends_with(124);
+        try_lock_through(&table, path).ends_with(exit::NOT_ACQUIRED);
     }
+
+    // Other processes still see the holder's writes.
     lock.release().await.unwrap();
-    assert_eq!(table.run("status k").code, 1, "others see what the holder writes");
+    table.run("status k").ends_with(exit::NO);
 }
 
 #[test]
 fn database_of_one_process_is_refused() {
     let table = Place::without_table();
+
     for path in [":memory:", "file::memory:", "file:a?mode=memory", "file:a?nolock=1", "file:"] {
-        let done = run_on(&table, path, TRY).ends_with(125);
-        assert!(done.stderr.contains("path of a file"), "{done:?}");
+        let _case = case!(path);
+        assert_contains(try_lock_through(&table, path).ends_with(exit::FAILED).stderr, "path of a file");
     }
-    assert_eq!(Embedded::open("").unwrap_err().kind(), dynamo_elector::ErrorKind::InvalidInput);
-    assert_eq!(fs::read_dir(table.path()).unwrap().count(), 0);
+    assert_eq!(Embedded::open("").unwrap_err().kind(), ErrorKind::InvalidInput);
+
+    assert_eq!(fs::read_dir(table.path()).unwrap().count(), 0, "a refused path must create no file");
 }
 
-/// SQLite finds its log by the name of the file, so each name would have its own holders.
+/// SQLite finds the write-ahead log by the name of the file, so each name would have its own holders.
 #[tokio::test]
 async fn second_name_of_the_file_is_refused() {
     let table = Place::with_table();
-    let _lock = hold(&table.file()).await;
-    let other = table.file().with_file_name("other.db");
-    fs::hard_link(table.file(), &other).unwrap();
-    assert!(run_on(&table, "other.db", TRY).ends_with(125).stderr.contains("hard link"));
-    // Now it was renamed under its holder. A file that is mounted without its folder looks the same.
+    let _lock = acquire(&table.file()).await;
+    let second_name = table.path().join("other.db");
+
+    fs::hard_link(table.file(), &second_name).unwrap();
+    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "hard link");
+
+    // Without its first name, the file was renamed while in use. A file that is mounted without its folder looks the
+    // same.
     fs::remove_file(table.file()).unwrap();
-    assert!(run_on(&table, "other.db", TRY).ends_with(125).stderr.contains("in use"));
-    assert!(Embedded::open(other).unwrap_err().to_string().contains("in use"));
+    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "in use");
+    assert_contains(Embedded::open(second_name).unwrap_err(), "in use");
 }
 
 #[tokio::test]
 async fn deleted_or_replaced_log_is_noticed() {
-    for (name, what) in [("locks.db-wal", "deleted"), ("locks.db-shm", "deleted"), ("locks.db-wal", "replaced")] {
+    #[derive(Debug)]
+    enum Damage {
+        Deleted,
+        Replaced,
+    }
+
+    for (name, damage) in
+        [("locks.db-wal", Damage::Deleted), ("locks.db-shm", Damage::Deleted), ("locks.db-wal", Damage::Replaced)]
+    {
+        let _case = case!(name, damage);
         let table = Place::with_table();
-        let locks = LockClient::embedded(&Embedded::open(table.file()).unwrap(), "locks").heartbeats(false);
-        let locks = locks.build().await.unwrap();
+        let engine = Embedded::open(table.file()).unwrap();
+        let locks = LockClient::embedded(&engine, "locks").heartbeats(false).build().await.unwrap();
+        drop(engine);
         let _lock = locks.acquire("k").await.unwrap();
-        let (log, old) = (table.file().with_file_name(name), table.file().with_file_name("old"));
-        fs::rename(&log, &old).unwrap();
-        if what == "replaced" {
-            fs::copy(&old, &log).unwrap();
-        } else {
-            assert!(table.run(TRY).ends_with(125).stderr.contains("in use"), "{name}");
-        }
-        let error = locks.get("k").await.unwrap_err().to_string();
-        assert!(error.contains(name) && error.contains(what), "{error}");
-        let status = wait_for("the record", || Some(table.run("status k")).filter(|done| done.code <= 1));
-        assert_eq!(status.code, 0, "{name} {what}: the holder's record is kept");
+
+        let file = table.path().join(name);
+        let moved_file = table.path().join("old");
+        fs::rename(&file, &moved_file).unwrap();
+        let expected_cause = match damage {
+            Damage::Deleted => {
+                assert_contains(table.run(TRY_LOCK).ends_with(exit::FAILED).stderr, "in use");
+                "deleted"
+            }
+            Damage::Replaced => {
+                fs::copy(&moved_file, &file).unwrap();
+                "replaced"
+            }
+        };
+
+        let error = locks.get("k").await.unwrap_err();
+        assert_contains(&error, name);
+        assert_contains(&error, expected_cause);
+
+        // Once other processes can open the file again, they find the holder's record.
+        let status = wait_for("an answer", || Some(table.run("status k")).filter(|done| done.code < exit::UNKNOWN));
+        status.ok();
     }
 }
 
-/// SQLite before 3.51.3 can lose a write that overlaps the checkpoint of another connection.
+/// SQLite before 3.51.3 can lose a write that overlaps the checkpoint of another connection. So each writer takes a
+/// file lock on the write-ahead log.
 #[tokio::test]
 async fn writers_take_turns() {
     let table = Place::with_table();
     let client = Embedded::open(table.file()).unwrap().client();
-    let turn = fs::File::open(table.file().with_file_name("locks.db-wal")).unwrap();
-    turn.lock().unwrap();
+    let log = fs::File::open(table.path().join("locks.db-wal")).unwrap();
+
+    // While another writer has the file lock, a reader proceeds, but a writer waits.
+    log.lock().unwrap();
     table.run("list").ok();
     let mut write = Box::pin(client.put_item().table_name("locks").item("key", text("k")).send());
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut write).await.is_err(), "it waits for its turn");
-    turn.unlock().unwrap();
+    let early_result = tokio::time::timeout(Duration::from_secs(1), &mut write).await;
+    assert!(early_result.is_err(), "the write has not waited: {early_result:?}");
+
+    log.unlock().unwrap();
     write.await.unwrap();
 }

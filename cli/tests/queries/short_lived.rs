@@ -1,15 +1,22 @@
-//! Commands that begin without any knowledge, and end soon: as cron runs them.
+//! Commands that know nothing about the table when they start, and that end soon, like the commands in a system's
+//! crontab.
 
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::Place;
+use dynamo_elector_rig::cli::aws::Aws;
+
+use crate::exit;
 
 #[test]
 fn lock_of_dead_holder_is_taken_over_without_time_to_wait() {
-    std::thread::scope(|threads| {
+    std::thread::scope(|scope| {
         for wait in ["--try", "--wait 0s", "--wait 2s"] {
-            threads.spawn(move || {
+            scope.spawn(move || {
+                let _case = case!(wait);
                 let table = Place::with_table();
                 table.lead_and_crash("k", "dead");
-                assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n", "{wait}");
+
+                assert_eq!(table.run(&format!("lock k {wait} -- echo ran")).ok().stdout, "ran\n");
             });
         }
     });
@@ -20,22 +27,26 @@ fn locks_that_are_named_like_records_of_jobs_are_listed() {
     let table = Place::with_table();
     for name in ["a#job#b", "a#schedule", "a#terms"] {
         table.run(&format!("lock {name} -- true")).ok();
-        assert!(table.run("list").ok().stdout.contains(name), "{name}");
+        assert_contains(table.run("list").ok().stdout, name);
     }
 }
 
 #[test]
 fn short_commands_send_only_the_requests_that_they_need() {
-    let aws = crate::aws::Aws::start();
-    let actions = |line: &str, code| {
-        aws.run(line).ends_with(code);
-        aws.calls().into_iter().map(|call| call.action).collect::<Vec<_>>()
-    };
-    // On a busy machine the process may last long enough to ask whether the table expires items.
-    assert_eq!(actions("lock k -- true", 0)[..3], ["DescribeTable", "GetItem", "UpdateItem"]);
-    assert_eq!(actions("status k", 1)[..1], ["GetItem"]);
-    for (wrong, cause) in [("--table missing", "table create"), ("--partition-key id", "partition key")] {
-        let [read, lock] = ["status k", "lock k -- true"].map(|line| aws.run(&format!("{wrong} {line}")).stderr);
-        assert!(read == lock && read.contains(cause), "{read}{lock}");
+    let aws = Aws::start();
+    let take_actions = || aws.calls().into_iter().map(|call| call.action).collect::<Vec<_>>();
+
+    // Only the first requests are certain. On a busy machine, a process may also ask whether the table expires items.
+    aws.run("lock k -- true").ok();
+    assert_eq!(take_actions()[..3], ["DescribeTable", "GetItem", "UpdateItem"]);
+    aws.run("status k").ends_with(exit::NO);
+    assert_eq!(take_actions()[..1], ["GetItem"]);
+
+    // Although `status` does not begin with DescribeTable, it explains a wrong table as well as `lock` does.
+    for (wrong_option, cause) in [("--table missing", "table create"), ("--partition-key id", "partition key")] {
+        let status_error = aws.run(&format!("{wrong_option} status k")).stderr;
+        let lock_error = aws.run(&format!("{wrong_option} lock k -- true")).stderr;
+        assert_eq!(status_error, lock_error);
+        assert_contains(status_error, cause);
     }
 }

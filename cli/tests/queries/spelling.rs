@@ -1,39 +1,52 @@
 //! Options and variables as people write them.
 
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Place, finish};
 
-use crate::aws::Aws;
+use crate::exit;
 
 #[test]
 fn usual_spellings_work_as_the_clean_form() {
+    const ECONOMY_LEASE_MS: u64 = 30_000;
     let aws = Aws::start();
-    for (value, is_set) in [("1", true), ("YES", true), ("0", false), ("", false)] {
+
+    // A flag's variable has several spellings, a timing may have capitals, and a duration may lack its unit.
+    for (value, means_true) in [("1", true), ("YES", true), ("0", false), ("", false)] {
         aws.run(&format!("DYNAMO_ELECTOR_FENCE_RECORD={value} lock billing --timing ECONOMY --wait 30 -- true")).ok();
-        assert_eq!(aws.calls().iter().any(|call| call.key() == Some("billing#fence")), is_set, "{value}");
+        let uses_fence_record = aws.calls().iter().any(|call| call.key() == Some("billing#fence"));
+        assert_eq!(uses_fence_record, means_true, "{value:?}");
     }
-    let names = ["TABLE", "EMBEDDED", "REGION", "PROFILE", "ENDPOINT_URL", "SORT_KEY", "TIMING", "OWNER"];
-    let empty = names.map(|name| format!("DYNAMO_ELECTOR_{name}= ")).concat();
+
+    // An empty variable counts as unset, an endpoint may lack its scheme, and a name may follow `--name`.
+    let variables = ["TABLE", "EMBEDDED", "REGION", "PROFILE", "ENDPOINT_URL", "SORT_KEY", "TIMING", "OWNER"];
+    let empty_variables = variables.map(|name| format!("DYNAMO_ELECTOR_{name}= ")).concat();
     for line in [
-        &format!("{empty} AWS_PROFILE= DYNAMO_ELECTOR_JSON=1 status billing"),
+        &format!("{empty_variables} AWS_PROFILE= DYNAMO_ELECTOR_JSON=1 status billing"),
         &format!("--endpoint-url localhost:{} --region EU-WEST-1 status billing --json", aws.port),
         "status --name billing --json",
         "resume --name billing --json",
         "unlock --name billing --json",
     ] {
-        assert_eq!(aws.run(line).json()["lease_ms"], 30_000, "{line}");
+        assert_eq!(aws.run(line).json()["lease_ms"], ECONOMY_LEASE_MS, "{line}");
     }
-    aws.run("jobs --name billing list").ends_with(1);
-    let mut command = aws.command("list");
-    command.env("DYNAMO_ELECTOR_TABLE", "locks \r");
-    assert!(finish(command).ok().stderr.contains("DYNAMO_ELECTOR_TABLE ends with a carriage return"));
-    assert!(aws.run("table policy candidate --region ${AWS::Region}").ok().stdout.contains(":${AWS::Region}:"));
-    assert!(aws.run("list --region *").ends_with(2).stderr.contains("eu-west-1"));
+    aws.run("jobs --name billing list").ends_with(exit::NO);
+
+    // A file of variables may have Windows line ends.
+    let mut list = aws.command("list");
+    list.env("DYNAMO_ELECTOR_TABLE", "locks \r");
+    assert_contains(finish(list).ok().stderr, "DYNAMO_ELECTOR_TABLE ends with a carriage return");
+
+    // Only a policy may have a placeholder for its Region. Other commands give an example of a valid Region.
+    assert_contains(aws.run("table policy candidate --region ${AWS::Region}").ok().stdout, ":${AWS::Region}:");
+    assert_contains(aws.run("list --region *").ends_with(exit::UNKNOWN).stderr, "eu-west-1");
 }
 
 #[test]
 fn doubtful_values_name_their_option_and_cause() {
     let table = Place::with_table();
-    assert!(table.run("lock a --wait 1M -- true").ok().stderr.contains("M means months"));
+    assert_contains(table.run("lock a --wait 1M -- true").ok().stderr, "M means months");
+
     for (line, cause) in [
         (
             "run --name a --on-success exit --stop-timeout 500000000000y -- true",
@@ -43,10 +56,15 @@ fn doubtful_values_name_their_option_and_cause() {
         ("watch --scan-every 500000000000y", "--scan-every <DURATION>': the limit"),
         ("list --endpoint-url ftp://localhost", "--endpoint-url <URL>': use a URL"),
     ] {
-        let done = table.run(line);
-        assert!(done.code != 0 && done.stderr.contains(cause), "{done:?}");
+        let _case = case!(line);
+        let refused = table.run(line);
+        assert_ne!(refused.code, 0, "{refused:?}");
+        assert_contains(refused.stderr, cause);
     }
+
+    // Long durations within the limit are accepted.
     table.run("run --name a --on-success exit --stop-timeout 100y --max-term 1000y -- true").ok();
+
     table.run("pause a --yes").ok();
-    assert!(table.run("lock --name a --try -- true").ends_with(124).stderr.contains("paused"));
+    assert_contains(table.run("lock --name a --try -- true").ends_with(exit::NOT_ACQUIRED).stderr, "paused");
 }

@@ -1,40 +1,56 @@
-//! `top` in a terminal, which must be as before when it ends.
+//! `top` needs a terminal, and restores the terminal's state when it ends.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
-use dynamo_elector_rig::cli::{Place, finish_on_terminal, start_on_terminal, wait_until};
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::{Place, finish_on_terminal, start_on_terminal};
 use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
 
+use crate::exit;
+use crate::support::wait_for_screen;
+
 const LEAVE_SCREEN: &str = "\x1b[?1049l";
 const SHOW_CURSOR: &str = "\x1b[?25h";
+
+/// The modes that a shell needs, and that `top` turns off while it runs.
+const SHELL_MODES: LocalModes = LocalModes::ICANON.union(LocalModes::ECHO);
+
+#[derive(Debug)]
+enum Quit {
+    KeyQ,
+    CtrlC,
+    Sigterm,
+}
 
 #[test]
 fn top_restores_the_terminal() {
     let table = Place::with_table();
     let _leader = table.lead("jobs", "web-3");
-    for key in [Some(b"q"), Some(b"\x03"), None] {
-        let ((top, mut terminal), mut screen) = (start_on_terminal(table.command("top")), Vec::new());
-        wait_until("the first picture", || {
-            _ = terminal.read_to_end(&mut screen);
-            String::from_utf8_lossy(&screen).contains("web-3")
-        });
-        let usual = LocalModes::ICANON | LocalModes::ECHO;
-        assert!(!tcgetattr(&terminal).unwrap().local_modes.intersects(usual));
-        match key {
-            Some(key) => terminal.write_all(key).unwrap(),
-            None => top.signal(Signal::TERM),
+
+    for quit in [Quit::KeyQ, Quit::CtrlC, Quit::Sigterm] {
+        let _case = case!(quit);
+        let (top, mut terminal) = start_on_terminal(table.command("top"));
+        wait_for_screen("the leader", &terminal, |screen| screen.contains("web-3"));
+        assert_eq!(tcgetattr(&terminal).unwrap().local_modes & SHELL_MODES, LocalModes::empty());
+
+        match quit {
+            Quit::KeyQ => terminal.write_all(b"q").unwrap(),
+            Quit::CtrlC => terminal.write_all(b"\x03").unwrap(),
+            Quit::Sigterm => top.signal(Signal::TERM),
         }
-        let done = finish_on_terminal(top, &terminal).ok();
-        assert!(done.stdout.contains(LEAVE_SCREEN) && done.stdout.contains(SHOW_CURSOR), "{done:?}");
-        assert!(tcgetattr(&terminal).unwrap().local_modes.contains(usual));
+
+        let last_output = finish_on_terminal(top, &terminal).ok().stdout;
+        assert_contains(&last_output, LEAVE_SCREEN);
+        assert_contains(&last_output, SHOW_CURSOR);
+        assert_eq!(tcgetattr(&terminal).unwrap().local_modes & SHELL_MODES, SHELL_MODES);
     }
 }
 
 #[test]
 fn top_needs_a_terminal() {
     let table = Place::with_table();
-    let done = table.run("top").ends_with(2);
-    assert!(done.stderr.contains("needs a terminal: use `list` or `watch`"), "{done:?}");
-    assert_eq!(table.run("--json top").ends_with(2).error_kind(), "invalid_input");
+
+    assert_contains(table.run("top").ends_with(exit::UNKNOWN).stderr, "needs a terminal: use `list` or `watch`");
+    assert_eq!(table.run("--json top").ends_with(exit::UNKNOWN).error_kind(), "invalid_input");
 }

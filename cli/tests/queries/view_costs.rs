@@ -3,85 +3,100 @@
 use std::io::Read;
 
 use dynamo_elector::Embedded;
+use dynamo_elector_rig::checks::{assert_in_range, assert_lacks, case};
+use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Place, Running, finish_on_terminal, start_on_terminal, wait_until};
 use dynamo_elector_rig::server::Server;
 
-use crate::aws::Aws;
+use crate::support::{put_java_heartbeat, wait_for_screen, wait_until_held};
 use crate::viewer::Viewer;
 
-fn requests(network: &Server, operation: &str) -> usize {
-    network.calls_since(0).iter().filter(|call| call.operation == operation && call.key == "e").count()
+/// How many requests of this kind a host has sent for the record `e`.
+fn count_requests(host: &Viewer<'_>, operation: &str) -> usize {
+    host.network.calls_since(0).iter().filter(|call| call.operation == operation && call.key == "e").count()
 }
 
-/// `run` asks its followers for several reads per heartbeat. `watch` obeys, so that it reports a crash as soon as they see it.
+/// How often each view has read the record.
+struct Reads {
+    ui: usize,
+    top: usize,
+    watch: usize,
+}
+
+/// `run` asks its followers for several reads per heartbeat. `watch` obeys, so that it reports a crash as soon as the
+/// followers see the crash.
 #[test]
 fn ui_and_top_read_once_per_heartbeat_and_watch_keeps_its_pace() {
     let aws = Aws::start();
     let engine = Embedded::open(aws.table.file()).unwrap();
-    let [leader, ui, top, watch] = [(); 4].map(|()| Viewer::with_network(&aws, Server::of(&engine)));
-    let _leader = Running::start(leader.command("--timing fast run e -- sleep 600"));
-    let heartbeats = || requests(&leader.network, "UpdateItem");
-    wait_until("the leader", || aws.table.run("status e").code == 0);
-
-    let _ui = ui.ui();
-    let _watch = aws.table.logged(watch.command("watch e"));
-    let (_top, mut terminal) = start_on_terminal(top.command("top"));
-    let reads = || [&ui, &top, &watch].map(|viewer| requests(&viewer.network, "GetItem"));
-    let mut look_until = |is_done: &dyn Fn() -> bool| {
-        wait_until("the requests", || {
-            _ = terminal.read_to_end(&mut Vec::new());
-            ui.page("");
-            ui.page("election?name=e");
-            is_done()
-        });
+    let new_host = || Viewer::with_network(&aws, Server::of(&engine));
+    let leader_host = new_host();
+    let ui_host = new_host();
+    let top_host = new_host();
+    let watch_host = new_host();
+    let count_heartbeats = || count_requests(&leader_host, "UpdateItem");
+    let count_reads = || Reads {
+        ui: count_requests(&ui_host, "GetItem"),
+        top: count_requests(&top_host, "GetItem"),
+        watch: count_requests(&watch_host, "GetItem"),
     };
-    look_until(&|| reads().iter().all(|count| *count >= 2));
 
-    let heartbeats_before = heartbeats();
-    let before = reads();
-    look_until(&|| heartbeats() >= heartbeats_before + 6);
-    let after = reads();
-    // The read for the heartbeat before the first one may be among them.
-    let most = heartbeats() - heartbeats_before + 1;
+    let _leader = Running::start(leader_host.command("--timing fast run e -- sleep 600"));
+    wait_until_held(&aws.table, "e");
+    let ui = ui_host.start_ui();
+    let _watch = aws.table.logged(watch_host.command("watch e"));
+    let (_top, mut terminal) = start_on_terminal(top_host.command("top"));
+    let mut look_at_views = || {
+        _ = terminal.read_to_end(&mut Vec::new());
+        ui.page("/ui/");
+        ui.page("/ui/election?name=e");
+    };
+    wait_until("two reads of each view", || {
+        look_at_views();
+        let reads = count_reads();
+        reads.ui >= 2 && reads.top >= 2 && reads.watch >= 2
+    });
 
-    assert!((3..=most).contains(&(after[0] - before[0])), "ui: {before:?} {after:?} {most}");
-    assert!((3..=most).contains(&(after[1] - before[1])), "top: {before:?} {after:?} {most}");
-    assert!(after[2] - before[2] > most, "watch: {before:?} {after:?} {most}");
+    let heartbeats_before = count_heartbeats();
+    let before = count_reads();
+    wait_until("six heartbeats", || {
+        look_at_views();
+        count_heartbeats() >= heartbeats_before + 6
+    });
+    let after = count_reads();
+
+    // The reads may include one that belongs to the last heartbeat before the measurement.
+    let one_per_heartbeat = count_heartbeats() - heartbeats_before + 1;
+    assert_in_range("the reads of `ui`", after.ui - before.ui, 3..=one_per_heartbeat);
+    assert_in_range("the reads of `top`", after.top - before.top, 3..=one_per_heartbeat);
+    assert_in_range("the reads of `watch`", after.watch - before.watch, one_per_heartbeat + 1..);
 }
 
-/// One doubtful holder is watched by reads, and many by more scans.
+/// `list` can't tell whether a Java client is alive until it sees a heartbeat. It watches one such holder with reads,
+/// and many holders with further scans.
 #[tokio::test]
 async fn list_shows_its_table_on_a_terminal_before_doubts_are_settled() {
-    for doubtful in [1, 12] {
+    const LEASE_MS: u64 = 600_000;
+    for holders in [1, 12] {
+        let _case = case!(holders);
         let table = Place::with_table();
-        let write = async |version: &str| {
-            for number in 0..doubtful {
-                let key = format!("lock-{number}");
-                let item = [
-                    ("key", &key[..]),
-                    ("ownerName", "java"),
-                    ("leaseDuration", "600000"),
-                    ("recordVersionNumber", version),
-                ];
-                table.put_texts(&item).await;
+        let send_heartbeats = async |version: u32| {
+            for number in 0..holders {
+                put_java_heartbeat(&table, &format!("lock-{number}"), LEASE_MS, version).await;
             }
         };
-        write("first").await;
+        send_heartbeats(1).await;
         table.run("lock other -- true").ok();
 
-        let (list, mut terminal) = start_on_terminal(table.command("list"));
-        let mut screen = Vec::new();
-        wait_until("the table", || {
-            _ = terminal.read_to_end(&mut screen);
-            String::from_utf8_lossy(&screen).contains("released")
-        });
-        let first = String::from_utf8_lossy(&screen);
-        let in_doubt = first.lines().filter(|line| line.starts_with("lock-") && line.contains("checking"));
-        assert_eq!(in_doubt.count(), doubtful, "{first}");
+        let (list, terminal) = start_on_terminal(table.command("list"));
+        let first_output = wait_for_screen("the table", &terminal, |screen| screen.contains("released"));
+        let unsettled_rows = first_output.lines().filter(|row| row.starts_with("lock-") && row.contains("checking"));
+        assert_eq!(unsettled_rows.count(), holders, "{first_output}");
 
-        write("second").await;
-        let rest = finish_on_terminal(list, &terminal).ok().stdout;
-        assert_eq!(rest.matches("held").count(), doubtful, "{rest}");
-        assert!(!rest.contains("other"), "{rest}");
+        // After the heartbeats, `list` prints only the rows that were unsettled.
+        send_heartbeats(2).await;
+        let later_output = finish_on_terminal(list, &terminal).ok().stdout;
+        assert_eq!(later_output.matches("held").count(), holders, "{later_output}");
+        assert_lacks(later_output, "other");
     }
 }

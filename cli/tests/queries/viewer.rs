@@ -1,13 +1,18 @@
-//! A viewer with a network of its own to the table.
+//! The machine of an operator who looks at the table, and the web pages that the operator sees.
 
 use std::process::Command;
 
 use dynamo_elector::Embedded;
-use dynamo_elector_rig::cli::{Running, Server as Pages, wait_for};
+use dynamo_elector_rig::checks::assert_lacks;
+use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{self, Place, Running, wait_for};
 use dynamo_elector_rig::server::Server;
 
-use crate::aws::Aws;
+/// The command line of a process for a [`Ui`].
+pub(crate) const UI: &str = "ui --listen unix:ui.sock";
 
+/// Starts processes that reach the table through a network of their own. A test can cut that network, and count the
+/// requests in it.
 pub(crate) struct Viewer<'a> {
     pub(crate) aws: &'a Aws,
     pub(crate) network: Server,
@@ -26,22 +31,42 @@ impl<'a> Viewer<'a> {
         self.aws.command(&format!("--endpoint-url {} {line}", self.network.url()))
     }
 
-    pub(crate) fn ui(&self) -> Running {
-        Running::start(self.command("ui --listen unix:ui.sock"))
+    pub(crate) fn start_ui(&self) -> Ui {
+        Ui::start(&self.aws.table, self.command(UI))
+    }
+}
+
+/// A process that serves the web pages on the socket `ui.sock`.
+pub(crate) struct Ui {
+    pub(crate) process: Running,
+    server: cli::Server,
+}
+
+impl Ui {
+    pub(crate) fn start(place: &Place, command: Command) -> Self {
+        Self { process: Running::start(command), server: cli::Server::Unix(place.path().join("ui.sock")) }
     }
 
-    /// A page below `/ui/`, as soon as the server responds.
-    pub(crate) fn page(&self, path: &str) -> String {
-        let pages = Pages::Unix(self.aws.home().join("ui.sock"));
-        wait_for("the pages", || pages.send(&format!("GET /ui/{path}"), "").ok()).body
-    }
-
-    /// Waits for a text. None of the pages until then may have one of the `lies`.
+    /// Returns a page as soon as the server responds.
     #[track_caller]
-    pub(crate) fn page_with(&self, path: &str, text: &str, lies: &[&str]) -> String {
+    pub(crate) fn page(&self, path: &str) -> String {
+        wait_for("the server of the pages", || self.server.send(&format!("GET {path}"), "").ok()).body
+    }
+
+    /// Waits until a page shows `text`, and returns the page.
+    #[track_caller]
+    pub(crate) fn wait_for(&self, path: &str, text: &str) -> String {
+        self.wait_for_without(path, text, &[])
+    }
+
+    /// Like [`Self::wait_for`], but fails if the page shows a forbidden text at any time until then.
+    #[track_caller]
+    pub(crate) fn wait_for_without(&self, path: &str, text: &str, forbidden: &[&str]) -> String {
         wait_for(text, || {
             let page = self.page(path);
-            assert_eq!(lies.iter().find(|lie| page.contains(**lie)), None, "{page}");
+            for forbidden_text in forbidden {
+                assert_lacks(&page, forbidden_text);
+            }
             page.contains(text).then_some(page)
         })
     }
