@@ -1,10 +1,10 @@
 //! Counts the instructions of `is_valid()`, of a heartbeat and a read, and of the same requests by the SDK alone.
-//! Valgrind counts them, so the load of the host does not matter. Run it with `just counts`.
+//! Valgrind counts them, so the load of the host does not matter. Run the benchmark with `just counts`.
 //!
 //! Other versions of the SDK or the compiler generate other code, so each limit has some headroom.
 
 #![allow(missing_docs, reason = "the macros generate functions without documentation")]
-#![allow(clippy::unwrap_used, reason = "a benchmark that can not go on fails")]
+#![allow(clippy::unwrap_used, reason = "a benchmark that cannot continue fails")]
 
 #[allow(dead_code, reason = "the benchmarks share this module, and each uses a part")]
 mod stub;
@@ -14,73 +14,80 @@ use std::time::Duration;
 
 use dynamo_elector::Lock;
 use gungraun::{Callgrind, EventKind, LibraryBenchmarkConfig, library_benchmark, library_benchmark_group, main};
-use stub::{OneThread, held};
+use stub::{OneThread, held_lock};
 use tokio::runtime::Runtime;
 
-/// Enough calls of each that work done once does not count.
+/// How often each benchmark makes its call: so often that work done only once is negligible. `.ci/counts` reads the
+/// next line.
 const CALLS: u32 = 100;
 
-fn at_most(each: u64) -> LibraryBenchmarkConfig {
-    let mut counted = Callgrind::with_args(["--cache-sim=no"]);
-    counted.hard_limits([(EventKind::Ir, each * u64::from(CALLS))]);
-    LibraryBenchmarkConfig::default().tool(counted).clone()
+/// Counts the instructions, and fails the benchmark if one call takes more than `instructions_per_call`.
+fn at_most(instructions_per_call: u64) -> LibraryBenchmarkConfig {
+    let mut callgrind = Callgrind::with_args(["--cache-sim=no"]);
+    callgrind.hard_limits([(EventKind::Ir, instructions_per_call * u64::from(CALLS))]);
+    LibraryBenchmarkConfig::default().tool(callgrind).clone()
 }
 
-/// `.ci/ours.py` limits what this crate adds to the SDK's instructions.
+/// Counts the instructions without a limit. `.ci/ours.py` limits what this crate adds to the SDK's instructions.
 fn counted() -> LibraryBenchmarkConfig {
-    // The work of glibc's allocator depends on the order of earlier calls, which hash maps make random. That would change
-    // a count by up to 2,000 instructions. With this setting, it takes each small block from a list for its size.
+    // The work of glibc's allocator depends on the order of earlier calls, which hash maps make random. A count would
+    // vary by up to 2,000 instructions. With this setting, the allocator takes each small block from a list for its size.
     let allocator = "glibc.malloc.tcache_count=65535";
     let callgrind = Callgrind::with_args(["--cache-sim=no"]);
     LibraryBenchmarkConfig::default().env("GLIBC_TUNABLES", allocator).tool(callgrind).clone()
 }
 
-fn repeated(all: OneThread, call: impl Fn(&OneThread)) -> OneThread {
-    (0..CALLS).for_each(|_| call(&all));
-    all
-}
-
-/// One call of each has filled the caches.
-fn warm() -> OneThread {
-    let all = OneThread::new();
-    for call in [OneThread::renew, OneThread::renew_by_sdk, OneThread::read, OneThread::read_by_sdk] {
-        call(&all);
+/// Makes the call `CALLS` times. Returns the clients, so that the instructions of their drop are not counted.
+fn repeat(clients: OneThread, call: impl Fn(&OneThread)) -> OneThread {
+    for _ in 0..CALLS {
+        call(&clients);
     }
-    all
+    clients
+}
+
+/// Clients that have made each call once, which fills their caches.
+fn warm() -> OneThread {
+    let clients = OneThread::new();
+    clients.renew();
+    clients.renew_by_sdk();
+    clients.read();
+    clients.read_by_sdk();
+    clients
 }
 
 #[library_benchmark(config = counted())]
 #[bench::warm(warm())]
-fn heartbeats(all: OneThread) -> OneThread {
-    repeated(all, OneThread::renew)
+fn heartbeats(clients: OneThread) -> OneThread {
+    repeat(clients, OneThread::renew)
 }
 
 #[library_benchmark(config = counted())]
 #[bench::warm(warm())]
-fn heartbeats_by_the_sdk_alone(all: OneThread) -> OneThread {
-    repeated(all, OneThread::renew_by_sdk)
+fn heartbeats_by_the_sdk_alone(clients: OneThread) -> OneThread {
+    repeat(clients, OneThread::renew_by_sdk)
 }
 
 #[library_benchmark(config = counted())]
 #[bench::warm(warm())]
-fn reads(all: OneThread) -> OneThread {
-    repeated(all, OneThread::read)
+fn reads(clients: OneThread) -> OneThread {
+    repeat(clients, OneThread::read)
 }
 
 #[library_benchmark(config = counted())]
 #[bench::warm(warm())]
-fn reads_by_the_sdk_alone(all: OneThread) -> OneThread {
-    repeated(all, OneThread::read_by_sdk)
+fn reads_by_the_sdk_alone(clients: OneThread) -> OneThread {
+    repeat(clients, OneThread::read_by_sdk)
 }
 
+/// A held lock on which `is_valid()` and `ensure()` have each succeeded once.
 fn held_and_checked() -> (Runtime, Lock) {
-    let (runtime, lock) = held();
+    let (runtime, lock) = held_lock();
     assert!(lock.is_valid(), "the lease has ended: {:?}", lock.end_reason());
     lock.ensure(Duration::from_secs(1)).unwrap();
     (runtime, lock)
 }
 
-// Includes the clock read, which is a system call here and a few more instructions elsewhere.
+// The count includes the clock read, which is a system call under Valgrind and a few more instructions without it.
 #[library_benchmark(config = at_most(90))]
 #[bench::held(held_and_checked())]
 fn is_valid((runtime, lock): (Runtime, Lock)) -> (Runtime, Lock) {

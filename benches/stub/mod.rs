@@ -1,4 +1,5 @@
-//! A store that answers at once, this crate's client on it, and the SDK alone with the same requests.
+//! A store that responds immediately, and two clients of that store: this crate's client, and the SDK alone, which
+//! sends the same requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -21,14 +22,16 @@ use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
 /// A key whose record never changes. All other keys are absent.
-pub(crate) const FIXED_KEY: &str = "other";
+const FIXED_KEY: &str = "other";
+/// The record of [`FIXED_KEY`].
 const RECORD: &str = r#"{"key":{"S":"other"},"ownerName":{"S":"node-1"},"leaseDuration":{"S":"10s"},"recordVersionNumber":{"S":"0f9c2a52-6d3a-4a86-9b35-8f2b8a3b0f11"},"stampedVersion":{"S":"1:0f9c2a52-6d3a-4a86-9b35-8f2b8a3b0f11"},"fencingToken":{"N":"7"},"heartbeatMillis":{"N":"2500"},"acquiredAt":{"S":"2026-01-01T00:00:00Z"}}"#;
+/// The part of each successful response that reports the consumed capacity.
 const CAPACITY: &str = r#""ConsumedCapacity":{"TableName":"locks","CapacityUnits":1.0}"#;
 
-/// Every write is applied.
+/// An HTTP client that responds in place of DynamoDB, and reports every write as applied.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Stub {
-    /// The body of the last request, while `request_of` runs.
+struct Stub {
+    /// The body of the last request. Requests are recorded only while `request_of` runs.
     last_request: Arc<Mutex<Option<Vec<u8>>>>,
 }
 
@@ -40,30 +43,35 @@ impl HttpConnector for Stub {
             last_request.clear();
             last_request.extend_from_slice(body);
         }
-        let has = |part: &str| body.windows(part.len()).any(|window| window == part.as_bytes());
-        let (status, answer) = match target.rsplit('.').next().unwrap_or_default() {
-            "UpdateItem" => (200, format!(r#"{{"Attributes":{},{CAPACITY}}}"#, written(body))),
-            "GetItem" if has(FIXED_KEY) => (200, format!(r#"{{"Item":{RECORD},{CAPACITY}}}"#)),
+
+        let body_contains = |part: &str| body.windows(part.len()).any(|window| window == part.as_bytes());
+        let operation = target.rsplit('.').next().unwrap_or_default();
+        let (status, response) = match operation {
+            "UpdateItem" => (200, format!(r#"{{"Attributes":{},{CAPACITY}}}"#, written_attributes(body))),
+            "GetItem" if body_contains(FIXED_KEY) => (200, format!(r#"{{"Item":{RECORD},{CAPACITY}}}"#)),
             "GetItem" => (200, format!("{{{CAPACITY}}}")),
             _ => (400, r#"{"__type":"com.amazon.coral.service#AccessDeniedException","message":"no"}"#.to_owned()),
         };
-        HttpConnectorFuture::ready(Ok(HttpResponse::new(status.try_into().unwrap(), SdkBody::from(answer))))
+        HttpConnectorFuture::ready(Ok(HttpResponse::new(status.try_into().unwrap(), SdkBody::from(response))))
     }
 }
 
 /// The attributes in the response to a write. The version is enough to prove that the write was applied.
-fn written(body: &[u8]) -> String {
-    const BEFORE: &[u8] = br#"":version":{"S":""#;
-    // The values of a request have a random order, on which the cost of a quicker search would depend. This one compares
-    // at every position, so it costs the same in each process.
+fn written_attributes(body: &[u8]) -> String {
+    const BEFORE_VERSION: &[u8] = br#"":version":{"S":""#;
+
+    // The values of a request have a random order, on which the cost of a quicker search would depend. This search
+    // compares at every position, so it costs the same in each process.
     let mut start = 0;
-    for (position, window) in body.windows(BEFORE.len()).enumerate() {
-        if window == BEFORE {
-            start = position + BEFORE.len();
+    for (position, window) in body.windows(BEFORE_VERSION.len()).enumerate() {
+        if window == BEFORE_VERSION {
+            start = position + BEFORE_VERSION.len();
         }
     }
-    assert!(start > 0, "a write has a version");
-    let version = std::str::from_utf8(body[start..].split(|byte| *byte == b'"').next().unwrap()).unwrap();
+    assert!(start > 0, "the write has no version");
+
+    let version = body[start..].split(|byte| *byte == b'"').next().unwrap();
+    let version = std::str::from_utf8(version).unwrap();
     format!(r#"{{"recordVersionNumber":{{"S":"{version}"}}}}"#)
 }
 
@@ -75,23 +83,25 @@ impl HttpClient for Stub {
 
 impl Stub {
     /// The last request that `work` sends.
-    pub(crate) async fn request_of(&self, work: impl Future) -> Value {
+    async fn request_of(&self, work: impl Future) -> Value {
         *self.last_request.lock().unwrap() = Some(Vec::new());
         work.await;
+
         let last_request = self.last_request.lock().unwrap().take().unwrap();
         serde_json::from_slice(&last_request).unwrap()
     }
 
-    pub(crate) fn locks(&self) -> LockClientBuilder {
+    fn locks(&self) -> LockClientBuilder {
         LockClient::builder(&self.sdk(), "locks").share_http_client(true)
     }
 
     /// The SDK's client, with the timeouts that this crate sets for its own client.
-    pub(crate) fn sdk(&self) -> Client {
+    fn sdk(&self) -> Client {
         let timing = Timing::default();
         let timeouts = TimeoutConfig::builder()
             .operation_timeout(timing.operation_timeout())
             .operation_attempt_timeout(timing.attempt_timeout());
+
         let config = aws_sdk_dynamodb::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .region(Region::from_static("local"))
@@ -104,8 +114,8 @@ impl Stub {
     }
 }
 
-/// A lock whose keeper runs on its own thread.
-pub(crate) fn held() -> (Runtime, Lock) {
+/// A held lock whose keeper runs on its own thread, and a runtime for the lock's caller.
+pub(crate) fn held_lock() -> (Runtime, Lock) {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let lock = runtime.block_on(async {
         let locks = Stub::default().locks().build().await.unwrap();
@@ -115,37 +125,44 @@ pub(crate) fn held() -> (Runtime, Lock) {
 }
 
 /// The parts of a request that this crate sent, so that the SDK alone can send it again.
-pub(crate) struct Request {
+struct Request {
     client: Client,
     table: String,
     key: HashMap<String, AttributeValue>,
     names: HashMap<String, String>,
     values: HashMap<String, AttributeValue>,
-    expressions: Vec<String>,
-    consistent: Option<bool>,
+    /// Empty for a read.
+    update: String,
+    /// Empty for a read.
+    condition: String,
+    consistent_read: Option<bool>,
 }
 
 impl Request {
-    pub(crate) fn of(client: Client, request: &Value) -> Self {
-        let object = |name: &str| request[name].as_object().cloned().unwrap_or_default();
-        let values = |name: &str| object(name).into_iter().map(|(name, value)| (name, attribute(&value))).collect();
-        let text = |name: &str| request[name].as_str().map(str::to_owned);
+    /// Parses the JSON body of a request, which `client` will send again.
+    fn parse(client: Client, body: &Value) -> Self {
+        let object = |field: &str| body[field].as_object().cloned().unwrap_or_default();
+        let attributes =
+            |field: &str| object(field).into_iter().map(|(name, value)| (name, attribute(&value))).collect();
+        let text = |field: &str| body[field].as_str().map(str::to_owned);
+        let names = object("ExpressionAttributeNames")
+            .into_iter()
+            .map(|(placeholder, name)| (placeholder, name.as_str().unwrap().to_owned()));
+
         Self {
             client,
             table: text("TableName").unwrap(),
-            key: values("Key"),
-            names: object("ExpressionAttributeNames")
-                .into_iter()
-                .map(|(name, of)| (name, of.as_str().unwrap().to_owned()))
-                .collect(),
-            values: values("ExpressionAttributeValues"),
-            expressions: ["UpdateExpression", "ConditionExpression"].into_iter().filter_map(text).collect(),
-            consistent: request["ConsistentRead"].as_bool(),
+            key: attributes("Key"),
+            names: names.collect(),
+            values: attributes("ExpressionAttributeValues"),
+            update: text("UpdateExpression").unwrap_or_default(),
+            condition: text("ConditionExpression").unwrap_or_default(),
+            consistent_read: body["ConsistentRead"].as_bool(),
         }
     }
 
-    /// Builds the request each time, as a caller of the SDK does.
-    pub(crate) async fn update(&self) {
+    /// Sends the request as an `UpdateItem`. Each call builds the request anew, as a caller of the SDK does.
+    async fn update(&self) {
         let request = self
             .client
             .update_item()
@@ -153,22 +170,22 @@ impl Request {
             .set_key(Some(self.key.clone()))
             .set_expression_attribute_names(Some(self.names.clone()))
             .set_expression_attribute_values(Some(self.values.clone()))
-            .update_expression(&self.expressions[0])
-            .condition_expression(&self.expressions[1])
+            .update_expression(&self.update)
+            .condition_expression(&self.condition)
             .return_values(ReturnValue::UpdatedNew)
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
         Box::pin(request.send()).await.unwrap();
     }
 
-    /// Sends the same read, without decoding the item.
-    pub(crate) async fn get(&self) {
+    /// Sends the request as a `GetItem`, and does not decode the record.
+    async fn get(&self) {
         let request = self
             .client
             .get_item()
             .table_name(&self.table)
             .set_key(Some(self.key.clone()))
-            .set_consistent_read(self.consistent)
+            .set_consistent_read(self.consistent_read)
             .return_consumed_capacity(ReturnConsumedCapacity::Total);
         assert!(Box::pin(request.send()).await.unwrap().item.is_some());
     }
@@ -178,39 +195,45 @@ fn attribute(value: &Value) -> AttributeValue {
     match (value["S"].as_str(), value["N"].as_str(), value["BOOL"].as_bool()) {
         (Some(text), None, None) => AttributeValue::S(text.into()),
         (None, Some(number), None) => AttributeValue::N(number.into()),
-        (None, None, Some(is)) => AttributeValue::Bool(is),
+        (None, None, Some(flag)) => AttributeValue::Bool(flag),
         _ => panic!("not an attribute of a heartbeat: {value}"),
     }
 }
 
-/// Everything on one thread: this crate's lock, and the SDK alone. Time stands still while there is work.
+/// This crate's client with a held lock, and the SDK alone. The callers and the keeper share one thread, and tokio's
+/// clock stands still while that thread has work.
 pub(crate) struct OneThread {
-    pub(crate) runtime: Runtime,
-    pub(crate) locks: LockClient,
-    pub(crate) lock: Lock,
-    /// The requests of the lock's heartbeat and of a read of [`FIXED_KEY`].
-    pub(crate) heartbeat: Request,
-    pub(crate) read_request: Request,
+    runtime: Runtime,
+    locks: LockClient,
+    lock: Lock,
+    /// The request of the lock's heartbeat.
+    heartbeat_request: Request,
+    /// The request of a read of [`FIXED_KEY`].
+    read_request: Request,
 }
 
 impl OneThread {
     pub(crate) fn new() -> Self {
-        // Without I/O, or each change of the task would cost a system call that the SDK alone does not make.
+        // The runtime has no I/O driver. With a driver, each switch between tasks would cost a system call that the SDK
+        // alone does not make.
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let stub = Stub::default();
-        let (locks, lock, heartbeat, read_request) = runtime.block_on(async {
+
+        let (locks, lock, heartbeat_request, read_request) = runtime.block_on(async {
             let locks = stub.locks().simulated(1).build().await.unwrap();
             let lock = locks.acquire("job").await.unwrap();
-            let (heartbeat_body, read_body) =
-                (stub.request_of(lock.heartbeat().into_future()).await, stub.request_of(locks.get(FIXED_KEY)).await);
-            let (heartbeat, read_request) =
-                (Request::of(stub.sdk(), &heartbeat_body), Request::of(stub.sdk(), &read_body));
-            // Only identical requests can be compared.
-            assert_eq!(stub.request_of(heartbeat.update()).await, heartbeat_body);
+
+            let heartbeat_body = stub.request_of(lock.heartbeat().into_future()).await;
+            let read_body = stub.request_of(locks.get(FIXED_KEY)).await;
+            let heartbeat_request = Request::parse(stub.sdk(), &heartbeat_body);
+            let read_request = Request::parse(stub.sdk(), &read_body);
+
+            // The comparison is fair only if the SDK alone sends the same requests as this crate.
+            assert_eq!(stub.request_of(heartbeat_request.update()).await, heartbeat_body);
             assert_eq!(stub.request_of(read_request.get()).await, read_body);
-            (locks, lock, heartbeat, read_request)
+            (locks, lock, heartbeat_request, read_request)
         });
-        Self { runtime, locks, lock, heartbeat, read_request }
+        Self { runtime, locks, lock, heartbeat_request, read_request }
     }
 
     pub(crate) fn renew(&self) {
@@ -218,7 +241,7 @@ impl OneThread {
     }
 
     pub(crate) fn renew_by_sdk(&self) {
-        self.runtime.block_on(self.heartbeat.update());
+        self.runtime.block_on(self.heartbeat_request.update());
     }
 
     pub(crate) fn read(&self) {

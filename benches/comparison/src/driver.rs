@@ -10,7 +10,11 @@ use dynamo_elector::{Elector, ErrorKind, Leadership, Lock, LockClient, ReleaseOu
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::peer::Settings;
 use dynamo_elector_rig::sdk;
-use protocol::{Client, ClientInfo, Held, Loss, fail, serve};
+use protocol::{Client, ClientInfo, Held, Loss, Promise, fail, serve};
+
+/// The driver reports no version number, because the report names the revision of the repository.
+const VERSION: &str = "this revision";
+const OFFERS: [&str; 2] = ["keep", "notifies"];
 
 /// The layer of the crate that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -23,40 +27,45 @@ pub(crate) async fn run(layer: Layer) {
     let settings = Settings::from_env();
     let timing = timing(&settings).unwrap_or_else(|error| fail(&error));
     let locks = connect(&settings).await.unwrap_or_else(|error| fail(&error));
-    let promise = Some((timing.validity(), timing.guard()));
+
+    let promise = Some(Promise { validity: timing.validity(), guard: timing.guard() });
     let info = |name| ClientInfo { name, version: VERSION, offers: &OFFERS, promise };
     match layer {
         Layer::Lock => {
-            serve(info("dynamo-elector (lock)"), &settings, Locks { locks, settings: settings.clone() }).await
+            let client = Locks { locks, settings: settings.clone() };
+            serve(info("dynamo-elector (lock)"), &settings, client).await;
         }
         Layer::Elector => {
-            let electors = Electors { locks, settings: settings.clone(), electors: Mutex::default() };
-            serve(info("dynamo-elector (elector)"), &settings, electors).await;
+            let client = Electors { locks, settings: settings.clone(), electors: Mutex::default() };
+            serve(info("dynamo-elector (elector)"), &settings, client).await;
         }
     }
 }
 
 fn timing(settings: &Settings) -> Result<Timing, String> {
-    let timing = Timing::builder().lease(settings.lease).heartbeat(settings.heartbeat);
-    let timing = settings.attempt_timeout.map_or(timing, |timeout| timing.attempt_timeout(timeout));
-    timing.build().map_err(|error| error.to_string())
+    let mut builder = Timing::builder().lease(settings.lease).heartbeat(settings.heartbeat);
+    if let Some(timeout) = settings.attempt_timeout {
+        builder = builder.attempt_timeout(timeout);
+    }
+    builder.build().map_err(|error| error.to_string())
 }
 
 async fn connect(settings: &Settings) -> Result<LockClient, String> {
-    let locks = LockClient::builder(&sdk::client(&settings.endpoint), &settings.table)
+    let builder = LockClient::builder(&sdk::client(&settings.endpoint), &settings.table)
         .owner(&settings.owner)
         .timing(timing(settings)?);
-    locks.build().await.map_err(|error| text(&error))
+    builder.build().await.map_err(describe)
 }
 
-/// The report names the revision.
-const VERSION: &str = "this revision";
-const OFFERS: [&str; 2] = ["keep", "notifies"];
-
-fn text(error: &dynamo_elector::Error) -> String {
+fn describe(error: dynamo_elector::Error) -> String {
     format!("{:?}: {error}", error.kind())
 }
 
+fn require_released(outcome: ReleaseOutcome) -> Result<(), String> {
+    if outcome == ReleaseOutcome::Released { Ok(()) } else { Err(format!("release: {}", outcome.as_str())) }
+}
+
+/// A client that acquires each key as a lock.
 struct Locks {
     locks: LockClient,
     settings: Settings,
@@ -71,22 +80,24 @@ impl Client for Locks {
     }
 
     async fn acquire(&self, key: &str) -> Result<Lock, String> {
-        let acquire = self.locks.acquire(key);
-        let acquire = if let Some(period) = self.settings.poll { acquire.refresh_every(period) } else { acquire };
-        acquire.await.map_err(|error| text(&error))
+        let mut acquire = self.locks.acquire(key);
+        if let Some(period) = self.settings.poll {
+            acquire = acquire.refresh_every(period);
+        }
+        acquire.await.map_err(describe)
     }
 
     async fn acquire_within(&self, key: &str, wait: Duration) -> Result<Option<Lock>, String> {
         match self.locks.acquire(key).wait_up_to(wait).await {
             Ok(lock) => Ok(Some(lock)),
-            // The time may also be over during a request.
+            // The error is `Unavailable` if the wait ends while a request is in flight.
             Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable) => Ok(None),
-            Err(error) => Err(text(&error)),
+            Err(error) => Err(describe(error)),
         }
     }
 
     async fn try_acquire(&self, key: &str) -> Result<Option<Lock>, String> {
-        self.locks.try_acquire(key).await.map_err(|error| text(&error))
+        self.locks.try_acquire(key).await.map_err(describe)
     }
 }
 
@@ -104,18 +115,30 @@ impl Held for Lock {
     }
 
     async fn release(self, _keep: bool) -> Result<(), String> {
-        outcome(Lock::release(self).await.map_err(|error| text(&error))?)
+        let outcome = Lock::release(self).await.map_err(describe)?;
+        require_released(outcome)
     }
 }
 
-fn outcome(outcome: ReleaseOutcome) -> Result<(), String> {
-    if outcome == ReleaseOutcome::Released { Ok(()) } else { Err(format!("release: {}", outcome.as_str())) }
-}
-
+/// A client that acquires each key as the leadership of an election.
 struct Electors {
     locks: LockClient,
     settings: Settings,
     electors: Mutex<HashMap<String, Elector>>,
+}
+
+impl Electors {
+    /// The elector for `key`, which the first call builds.
+    fn elector(&self, key: &str) -> Result<Elector, String> {
+        let mut electors = self.electors.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(elector) = electors.get(key) {
+            return Ok(elector.clone());
+        }
+
+        let elector = Elector::builder(&self.locks, key).build().map_err(describe)?;
+        electors.insert(key.into(), elector.clone());
+        Ok(elector)
+    }
 }
 
 impl Client for Electors {
@@ -127,24 +150,14 @@ impl Client for Electors {
     }
 
     async fn acquire(&self, key: &str) -> Result<Leadership, String> {
-        let elector = {
-            let mut electors = self.electors.lock().unwrap_or_else(PoisonError::into_inner);
-            match electors.get(key) {
-                Some(elector) => elector.clone(),
-                None => {
-                    let elector = Elector::builder(&self.locks, key).build().map_err(|error| text(&error))?;
-                    electors.insert(key.into(), elector.clone());
-                    elector
-                }
-            }
-        };
+        let elector = self.elector(key)?;
         loop {
             match elector.campaign().await {
                 // The previous term is still ending.
                 Err(error) if error.kind() == ErrorKind::Busy => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
-                other => return other.map_err(|error| text(&error)),
+                other => return other.map_err(describe),
             }
         }
     }
@@ -172,6 +185,6 @@ impl Held for Leadership {
     }
 
     async fn release(self, _keep: bool) -> Result<(), String> {
-        outcome(self.hand_off().await)
+        require_released(self.hand_off().await)
     }
 }

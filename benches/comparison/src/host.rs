@@ -9,50 +9,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::statistics::{Summary, seconds};
 
-/// Between two samples of the load.
+/// The time between two samples of the load.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How busy the host was during a period.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct HostUsage {
     pub(crate) minutes: f64,
-    /// Load averages over one minute, sampled during the period.
+    /// The mean of the one-minute load averages that were sampled during the period.
     pub(crate) load_mean: f64,
+    /// The highest of those load averages.
     pub(crate) load_max: f64,
-    /// Share of all processors together. Time that the hypervisor took away counts as busy.
+    /// The busy share of all processors together. Time that the hypervisor took away counts as busy.
     pub(crate) cpus_percent: f64,
 }
 
 /// Runs `work` and measures how busy the host is meanwhile.
 pub(crate) async fn measure_usage<T>(work: impl Future<Output = T>) -> anyhow::Result<(T, HostUsage)> {
-    let (start, before) = (now(), Ticks::now()?);
+    let start = now();
+    let ticks_before = Ticks::now()?;
+
     let mut loads = Vec::new();
     let mut samples = tokio::time::interval(SAMPLE_INTERVAL);
     let mut work = std::pin::pin!(work);
-    let done = loop {
+    let output = loop {
         tokio::select! { biased;
-            done = &mut work => break done,
+            output = &mut work => break output,
             _ = samples.tick() => loads.push(load()?),
         }
     };
     loads.push(load()?);
+
     let loads = Summary::of(&loads);
     let usage = HostUsage {
         minutes: seconds(start, now()) / 60.0,
         load_mean: loads.mean,
         load_max: loads.max,
-        cpus_percent: before.busy_percent(Ticks::now()?),
+        cpus_percent: ticks_before.busy_percent(Ticks::now()?),
     };
-    Ok((done, usage))
+    Ok((output, usage))
 }
 
 /// The load average of the last minute.
-pub(crate) fn load() -> anyhow::Result<f64> {
+fn load() -> anyhow::Result<f64> {
     let text = std::fs::read_to_string("/proc/loadavg")?;
     Ok(text.split(' ').next().context("no load")?.parse()?)
 }
 
-pub(crate) fn name() -> anyhow::Result<String> {
+/// The number and the model of the processors, for the report.
+pub(crate) fn description() -> anyhow::Result<String> {
     let cpus = cpus()?;
     let info = std::fs::read_to_string("/proc/cpuinfo")?;
     let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).map(|(_, name)| name);
@@ -63,7 +68,7 @@ pub(crate) fn cpus() -> anyhow::Result<usize> {
     Ok(std::thread::available_parallelism()?.get())
 }
 
-/// Processor time since the host started, of all processors.
+/// The time of all processors together since the host started.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Ticks {
     all: f64,
@@ -76,16 +81,21 @@ impl Ticks {
     }
 
     fn parse(stat: &str) -> Option<Self> {
-        let fields = stat.lines().next()?.strip_prefix("cpu ")?;
-        // User, nice, system, idle, iowait, irq, softirq, steal. User and nice include the time of guests.
-        let fields: Vec<f64> = fields.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
-        Some(Self { all: fields.iter().sum(), idle: fields.get(3)? + fields.get(4)? })
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Later fields give the time of guests,
+        // which user and nice already include.
+        let line = stat.lines().next()?.strip_prefix("cpu ")?;
+        let fields: Vec<f64> = line.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
+
+        let idle = fields.get(3)?;
+        let iowait = fields.get(4)?;
+        Some(Self { all: fields.iter().sum(), idle: idle + iowait })
     }
 
-    /// Share of all processors together that was busy between `self` and `later`.
+    /// The busy share of all processors together between `self` and `later`.
     pub(crate) fn busy_percent(self, later: Self) -> f64 {
         let all = (later.all - self.all).max(1.0);
-        (1.0 - (later.idle - self.idle) / all) * 100.0
+        let idle = later.idle - self.idle;
+        (1.0 - idle / all) * 100.0
     }
 }
 
@@ -97,15 +107,20 @@ mod tests {
     fn iowait_counts_as_idle_and_steal_as_busy() {
         let before = Ticks::parse("cpu  100 0 50 800 50 0 0 0 70 0\ncpu0 1 1 1 1\n").unwrap();
         assert_eq!(before, Ticks { all: 1_000.0, idle: 850.0 });
+
+        // Of 100 more ticks, 10 are user, 10 system, 50 idle, 10 iowait and 20 steal.
         let later = Ticks::parse("cpu  110 0 60 850 60 0 0 20 90 0").unwrap();
         assert_eq!(before.busy_percent(later), 40.0);
-        assert!(Ticks::parse("intr 5 4 3").is_none());
+
+        assert_eq!(Ticks::parse("intr 5 4 3"), None);
     }
 
     #[tokio::test]
     async fn host_cpu_usage_is_measured() {
         let (output, usage) = measure_usage(async { 7 }).await.unwrap();
+
         assert_eq!(output, 7);
-        assert!((0.0..=100.0).contains(&usage.cpus_percent) && usage.load_mean >= 0.0, "{usage:?}");
+        assert!((0.0..=100.0).contains(&usage.cpus_percent), "{usage:?}");
+        assert!(usage.load_mean >= 0.0, "{usage:?}");
     }
 }

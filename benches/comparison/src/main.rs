@@ -20,6 +20,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use results::Results;
+
 #[derive(Debug, Parser)]
 #[command(about)]
 struct Options {
@@ -54,7 +56,7 @@ enum Command {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let done = match Options::parse().command {
+    let outcome = match Options::parse().command {
         Command::Run(options) => run::run(&options).await,
         Command::Driver { layer } => {
             driver::run(layer).await;
@@ -65,11 +67,10 @@ async fn main() -> ExitCode {
         Command::Replica(options) => schedules::replica::run(options).await,
         Command::Shards(options) => shards::run(&options).await,
         Command::Member(options) => shards::member::run(options).await,
-        Command::Report { results, out } => {
-            results::Results::read(&results).and_then(|read| report::write(&read, &out))
-        }
+        Command::Report { results, out } => Results::read(&results).and_then(|stored| report::write(&stored, &out)),
     };
-    match done {
+
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");

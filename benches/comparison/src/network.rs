@@ -8,10 +8,21 @@ use dynamo_elector_rig::server::{Call, Distance, Log, Server};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::statistics::{Summary, seconds};
+use crate::statistics::{Summary, milliseconds};
 
 /// The operations whose capacity units the engine can report.
 const METERED: [&str; 7] = ["GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query", "Scan", "TransactWriteItems"];
+
+/// The prices of `docs/capacity.md`.
+const MICRODOLLARS_PER_READ_UNIT: f64 = 0.125;
+const MICRODOLLARS_PER_WRITE_UNIT: f64 = 0.625;
+
+/// A table with the partition key `key`.
+pub(crate) struct Table {
+    pub(crate) name: &'static str,
+    /// The attribute for DynamoDB's time to live.
+    pub(crate) expiry_attribute: Option<&'static str>,
+}
 
 pub(crate) struct Network {
     server: Server,
@@ -19,22 +30,14 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates `tables` with the partition key `key`. The second field names the attribute for DynamoDB's time to live.
-    pub(crate) async fn start(round_trip: Duration, tables: &[(&str, Option<&str>)]) -> anyhow::Result<Self> {
+    /// Starts a new engine that has these tables.
+    pub(crate) async fn start(round_trip: Duration, tables: &[Table]) -> anyhow::Result<Self> {
         let engine = Embedded::in_memory()?;
-        for (table, expires_by) in tables {
-            let body = json!({
-                "TableName": table, "BillingMode": "PAY_PER_REQUEST",
-                "KeySchema": [{ "AttributeName": "key", "KeyType": "HASH" }],
-                "AttributeDefinitions": [{ "AttributeName": "key", "AttributeType": "S" }],
-            });
-            dispatch(&engine, "CreateTable", &body).await?;
-            if let Some(attribute) = expires_by {
-                let specification = json!({ "AttributeName": attribute, "Enabled": true });
-                let body = json!({ "TableName": table, "TimeToLiveSpecification": specification });
-                dispatch(&engine, "UpdateTimeToLive", &body).await?;
-            }
+        for table in tables {
+            create_table(&engine, table).await?;
         }
+
+        // The engine reports the cost of a request only if the request asks for the cost, and not every client asks.
         let server = Server::with_handler(move |mut request| {
             if request.operation().is_some_and(|operation| METERED.contains(&operation)) {
                 request.json["ReturnConsumedCapacity"] = json!("TOTAL");
@@ -54,12 +57,29 @@ impl Network {
         self.server.open_port(Distance { round_trip: self.round_trip, delays_handshakes: false })
     }
 
-    /// The measured round trip in milliseconds: the median of all answered requests. It exceeds the configured one
-    /// because timers are late by up to a millisecond each way.
+    /// The median round trip of all answered requests. The measured round trip exceeds the configured one, because
+    /// timers are late by up to a millisecond each way.
     pub(crate) fn round_trip_ms(&self) -> f64 {
-        let times: Vec<f64> = self.log().round_trips().into_iter().map(|nanos| seconds(0, nanos) * 1e3).collect();
+        let times: Vec<f64> = self.log().round_trips().into_iter().map(|nanos| milliseconds(0, nanos)).collect();
         Summary::of(&times).p50
     }
+}
+
+async fn create_table(engine: &Embedded, table: &Table) -> anyhow::Result<()> {
+    let body = json!({
+        "TableName": table.name,
+        "BillingMode": "PAY_PER_REQUEST",
+        "KeySchema": [{ "AttributeName": "key", "KeyType": "HASH" }],
+        "AttributeDefinitions": [{ "AttributeName": "key", "AttributeType": "S" }],
+    });
+    dispatch(engine, "CreateTable", &body).await?;
+
+    if let Some(attribute) = table.expiry_attribute {
+        let specification = json!({ "AttributeName": attribute, "Enabled": true });
+        let body = json!({ "TableName": table.name, "TimeToLiveSpecification": specification });
+        dispatch(engine, "UpdateTimeToLive", &body).await?;
+    }
+    Ok(())
 }
 
 async fn dispatch(engine: &Embedded, operation: &str, body: &Value) -> anyhow::Result<()> {
@@ -78,11 +98,16 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// The price in millionths of a dollar, at the rates of `docs/capacity.md`.
+    /// The price in millionths of a dollar.
     pub(crate) fn microdollars(self) -> f64 {
-        self.read_units * 0.125 + self.write_units * 0.625
+        self.read_units * MICRODOLLARS_PER_READ_UNIT + self.write_units * MICRODOLLARS_PER_WRITE_UNIT
     }
 
+    pub(crate) fn requests(self) -> usize {
+        self.reads + self.writes
+    }
+
+    /// The cost of the calls that concern a record. Calls without a key, such as `DescribeTable`, do not count.
     pub(crate) fn of<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Self {
         let mut cost = Self::default();
         for call in calls.into_iter().filter(|call| !call.key.is_empty()) {
@@ -107,21 +132,25 @@ mod tests {
 
     #[tokio::test]
     async fn cost_is_logged_for_each_client() {
-        let network = Network::start(Duration::from_millis(40), &[("locks", None)]).await.unwrap();
-        let (one, other) = (network.endpoint(), network.endpoint());
+        let table = Table { name: "locks", expiry_attribute: None };
+        let network = Network::start(Duration::from_millis(40), &[table]).await.unwrap();
+        let winner = network.endpoint();
+        let loser = network.endpoint();
         let key = || AttributeValue::S("a".into());
         let create = async |endpoint: &Server| {
             let put = sdk::client(&endpoint.url()).put_item().table_name("locks").item("key", key());
             put.condition_expression("attribute_not_exists(#k)").expression_attribute_names("#k", "key").send().await
         };
-        assert!(create(&one).await.is_ok());
-        assert!(create(&other).await.is_err(), "one engine behind both");
-        sdk::client(&other.url()).get_item().table_name("locks").key("key", key()).send().await.unwrap();
 
-        assert!(network.round_trip_ms() >= 40.0, "{}", network.round_trip_ms());
-        assert_eq!(Cost::of(&one.calls_since(0)), Cost { writes: 1, write_units: 1.0, ..Cost::default() });
-        let refused = Cost { reads: 1, read_units: 0.5, writes: 1, write_units: 1.0 };
-        assert_eq!(Cost::of(&other.calls_since(0)), refused, "a refused write costs a unit");
+        create(&winner).await.unwrap();
+        create(&loser).await.expect_err("both ports must lead to the same engine");
+        sdk::client(&loser.url()).get_item().table_name("locks").key("key", key()).send().await.unwrap();
+
+        let applied_write = Cost { writes: 1, write_units: 1.0, ..Cost::default() };
+        assert_eq!(Cost::of(&winner.calls_since(0)), applied_write);
+        let refused_write_and_read = Cost { reads: 1, read_units: 0.5, writes: 1, write_units: 1.0 };
+        assert_eq!(Cost::of(&loser.calls_since(0)), refused_write_and_read);
         assert_eq!(network.log().writes_applied("a").len(), 1);
+        assert!(network.round_trip_ms() >= 40.0, "{}", network.round_trip_ms());
     }
 }

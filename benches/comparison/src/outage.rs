@@ -1,4 +1,4 @@
-//! Counts the connections that a holder of 1,000 locks opens while DynamoDB gives only errors.
+//! Counts the connections that a holder of 1,000 locks opens while DynamoDB responds only with errors.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::peer::{Kind, LeaseSettings, Peer};
 use crate::scenario::plan::Plan;
 
 const OUTAGE: Duration = Duration::from_secs(30);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const SERVER_ERRORS: Errors = Errors { opened_before: u64::MAX, status: 500, code: "InternalServerError" };
 const THROTTLING: Errors = Errors { opened_before: u64::MAX, status: 400, code: "ThrottlingException" };
@@ -28,6 +29,7 @@ pub(crate) struct Options {
     busy_threads: Vec<usize>,
 }
 
+/// What the client sent and opened during the outage.
 struct Counts {
     requests: usize,
     new_connections: usize,
@@ -52,9 +54,9 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 async fn measure(kind: &Kind, locks: usize, errors: Errors, busy_threads: usize) -> anyhow::Result<Counts> {
     let plan = Plan { round_trip: Duration::from_millis(20), quick: false, scale: 1.0 };
     let network = plan.network().await?;
-    let settings = LeaseSettings::default().rarely_checked();
+    let settings = LeaseSettings::DEFAULT.rarely_checked();
     let peer = Peer::start(kind, &network, settings).await?;
-    peer.hold("outage-", locks, Duration::from_secs(60)).await?;
+    peer.hold("outage-", locks, ACQUIRE_TIMEOUT).await?;
     tokio::time::sleep(settings.heartbeat).await;
 
     let _busy: Vec<BusyThreads> = (0..busy_threads).map(|_| BusyThreads::start()).collect::<Result<_, _>>()?;

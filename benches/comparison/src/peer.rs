@@ -1,5 +1,5 @@
-//! A lock client in a separate process. The harness sends commands to its standard input and reads events from its
-//! standard output, see `driver/protocol.rs`.
+//! A lock client in a separate process, the driver. The harness sends commands to the driver's standard input and reads
+//! events from its standard output. `driver/protocol.rs` specifies both.
 
 pub(crate) mod kind;
 mod usage;
@@ -18,20 +18,14 @@ use crate::network::Network;
 pub(crate) use kind::{Kind, Tuning};
 pub(crate) use usage::Usage;
 
-/// Long, because a Java virtual machine starts slowly on a busy host.
+/// The timeout is long because a Java virtual machine starts slowly on a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An event that a driver reports. Times are `CLOCK_MONOTONIC` in nanoseconds.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum Event {
-    Ready {
-        name: String,
-        version: String,
-        offers: Vec<String>,
-        #[serde(flatten)]
-        promise: Option<Promise>,
-    },
+    Ready(Ready),
     Acquired {
         at: u64,
         key: String,
@@ -43,22 +37,22 @@ pub(crate) enum Event {
     Lost {
         at: u64,
         key: String,
-        /// The end of the validity, if the client reports it.
+        /// The end of the validity, if the client reports that time.
         valid_until: Option<u64>,
     },
-    /// The client's answer to the question whether it still holds the lock.
+    /// The driver has asked the client whether it still holds the lock.
     Check {
         at: u64,
         key: String,
         holds: bool,
     },
-    /// This many additional clients wait for a key.
+    /// `count` additional clients wait for `key`.
     Following {
         key: String,
         count: usize,
     },
     Turn(Turn),
-    /// A caller has not got the lock.
+    /// A caller has given up without the lock.
     Refused {},
     Error {
         command: Option<String>,
@@ -69,7 +63,26 @@ pub(crate) enum Event {
     Other,
 }
 
-/// A worker had a lock for this time, and has released it.
+impl Event {
+    pub(crate) fn as_turn(&self) -> Option<Turn> {
+        match self {
+            Self::Turn(turn) => Some(*turn),
+            _ => None,
+        }
+    }
+}
+
+/// What a driver reports about its client when it starts.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Ready {
+    name: String,
+    version: String,
+    offers: Vec<String>,
+    #[serde(flatten)]
+    promise: Option<Promise>,
+}
+
+/// The time for which a worker held a lock that the worker has since released.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Turn {
     pub(crate) worker: usize,
@@ -77,8 +90,8 @@ pub(crate) struct Turn {
     pub(crate) until: u64,
 }
 
-/// When a client promises to report a loss: `validity` after the send of the last answered write, and at most `guard`
-/// later. Nanoseconds.
+/// A client's promise to report a loss `validity` after the send of the last answered write, and at most `guard` later.
+/// Both times are in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) struct Promise {
     pub(crate) validity: u64,
@@ -90,36 +103,38 @@ pub(crate) struct Promise {
 pub(crate) struct LeaseSettings {
     pub(crate) lease: Duration,
     pub(crate) heartbeat: Duration,
-    /// Between two checks of the driver whether its client still holds the locks.
+    /// How often the driver asks its client whether the client still holds the locks.
     pub(crate) check_interval: Duration,
 }
 
 impl LeaseSettings {
-    pub(crate) fn millis(lease: u64, heartbeat: u64) -> Self {
-        Self {
-            lease: Duration::from_millis(lease),
-            heartbeat: Duration::from_millis(heartbeat),
-            check_interval: Settings::CHECK_INTERVAL,
-        }
-    }
+    /// This crate's default profile.
+    pub(crate) const DEFAULT: Self = Self {
+        lease: Duration::from_secs(10),
+        heartbeat: Duration::from_millis(2_500),
+        check_interval: Settings::CHECK_INTERVAL,
+    };
 
-    /// For scenarios that do not time a loss. Frequent checks would only add processor time.
+    /// A short lease, for scenarios that wait for leases to expire.
+    pub(crate) const SHORT: Self =
+        Self { lease: Duration::from_secs(4), heartbeat: Duration::from_secs(1), ..Self::DEFAULT };
+
+    /// This crate's `economy` profile.
+    pub(crate) const ECONOMY: Self =
+        Self { lease: Duration::from_secs(30), heartbeat: Duration::from_secs(10), ..Self::DEFAULT };
+
+    /// The same settings with few checks, for scenarios that do not time a loss. Frequent checks would only add
+    /// processor time.
     pub(crate) fn rarely_checked(self) -> Self {
         Self { check_interval: Duration::from_millis(500), ..self }
     }
 }
 
-impl Default for LeaseSettings {
-    /// This crate's default profile.
-    fn default() -> Self {
-        Self::millis(10_000, 2_500)
-    }
-}
-
-/// A running driver with its client. Dropping this kills the process.
+/// A running driver with its client. The process is killed when this value is dropped.
 pub(crate) struct Peer {
+    /// The port through which only this driver reaches the engine.
     pub(crate) endpoint: Server,
-    /// Name and version of the client.
+    /// The name and the version of the client.
     pub(crate) version: String,
     pub(crate) promise: Option<Promise>,
     offers: Vec<String>,
@@ -127,11 +142,12 @@ pub(crate) struct Peer {
     events: watch::Receiver<Vec<Event>>,
 }
 
-/// A position in the list of events.
+/// A position in a driver's list of events.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark(usize);
 
 impl Peer {
+    /// Starts a driver, and waits until the driver accepts commands.
     pub(crate) async fn start(kind: &Kind, network: &Network, settings: LeaseSettings) -> anyhow::Result<Self> {
         let endpoint = network.endpoint();
         let LeaseSettings { lease, heartbeat, check_interval } = settings;
@@ -145,24 +161,25 @@ impl Peer {
             attempt_timeout: (kind.tuning == Tuning::Timeouts).then_some(lease / 10),
             check_interval,
         };
+
         let mut command = Command::new(&kind.command[0]);
         command.args(&kind.command[1..]);
         let (sender, events) = watch::channel(Vec::new());
-        let process = Process::start(command, &settings, move |line| match serde_json::from_str(line) {
+        let store_event = move |line: &str| match serde_json::from_str(line) {
             Ok(event) => sender.send_modify(|events: &mut Vec<Event>| events.push(event)),
             Err(error) => eprintln!("not an event, {error}: {line}"),
-        });
-        let process = process.with_context(|| format!("{:?} does not start", kind.command))?;
-        let mut peer = Self { endpoint, version: String::new(), promise: None, offers: Vec::new(), process, events };
-        let ready = |event: &Event| match event {
-            Event::Ready { name, version, offers, promise } => {
-                Some((format!("{name} {version}"), offers.clone(), *promise))
-            }
+        };
+        let process = Process::start(command, &settings, store_event)
+            .with_context(|| format!("{:?} does not start", kind.command))?;
+        let peer = Self { endpoint, version: String::new(), promise: None, offers: Vec::new(), process, events };
+
+        let as_ready = |event: &Event| match event {
+            Event::Ready(ready) => Some(ready.clone()),
             _ => None,
         };
-        (peer.version, peer.offers, peer.promise) =
-            peer.wait_for(Mark(0), START_TIMEOUT, ready).await.context("not ready")?;
-        Ok(peer)
+        let Ready { name, version, offers, promise } =
+            peer.wait_for(Mark(0), START_TIMEOUT, as_ready).await.context("not ready")?;
+        Ok(Self { version: format!("{name} {version}"), offers, promise, ..peer })
     }
 
     pub(crate) fn offers(&self, feature: &str) -> bool {
@@ -181,7 +198,7 @@ impl Peer {
         Ok(mark)
     }
 
-    /// Waits for the first event after the mark that `select` accepts. Fails if the driver reports an error before.
+    /// Waits for the first event after the mark that `select` accepts. Fails if the driver first reports an error.
     pub(crate) async fn wait_for<T: Send>(
         &self,
         mark: Mark,
@@ -201,7 +218,7 @@ impl Peer {
         Ok(self.collect(mark, 1, timeout, select).await?.pop())
     }
 
-    /// The first `count` events after the mark that `select` accepts, or those that come before the timeout.
+    /// The first `count` events after the mark that `select` accepts, or fewer if the timeout comes first.
     pub(crate) async fn collect<T: Send>(
         &self,
         Mark(mut next): Mark,
@@ -209,16 +226,19 @@ impl Peer {
         timeout: Duration,
         select: impl Fn(&Event) -> Option<T> + Send + Sync,
     ) -> anyhow::Result<Vec<T>> {
-        let (mut events, mut found) = (self.events.clone(), Vec::new());
-        let end = tokio::time::Instant::now() + timeout;
+        let mut receiver = self.events.clone();
+        let mut found = Vec::new();
+        let deadline = tokio::time::Instant::now() + timeout;
+
         while found.len() < count {
-            let Ok(events) = tokio::time::timeout_at(end, events.wait_for(|events| events.len() > next)).await else {
-                break;
-            };
+            let next_event = receiver.wait_for(|events| events.len() > next);
+            let Ok(events) = tokio::time::timeout_at(deadline, next_event).await else { break };
             let event = &events.context("the driver ended")?[next];
-            match (select(event), event) {
-                (None, Event::Error { text, .. }) => bail!("the driver reports: {text}"),
-                (selected, _) => found.extend(selected),
+
+            if let Some(selected) = select(event) {
+                found.push(selected);
+            } else if let Event::Error { text, .. } = event {
+                bail!("the driver reports: {text}");
             }
             next += 1;
         }
@@ -230,46 +250,60 @@ impl Peer {
         self.events.borrow()[mark.0..].to_vec()
     }
 
-    /// Acquires `key`, and returns when the driver was informed.
+    /// Acquires `key`. Returns the time at which the client informed the driver.
     pub(crate) async fn acquire(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
         let mark = self.send(&format!("acquire {key}"))?;
         self.wait_for_acquired(mark, key, timeout).await
     }
 
+    /// Waits for an acquisition of `key` after the mark. Returns the time at which the client informed the driver.
     pub(crate) async fn wait_for_acquired(&self, mark: Mark, key: &str, timeout: Duration) -> anyhow::Result<u64> {
-        let acquired = |event: &Event| match event {
-            Event::Acquired { at, key: of } if of == key => Some(*at),
+        let acquired_at = |event: &Event| match event {
+            Event::Acquired { at, key: acquired } if acquired == key => Some(*at),
             _ => None,
         };
-        self.wait_for(mark, timeout, acquired).await.with_context(|| format!("acquire {key}"))
+        self.wait_for(mark, timeout, acquired_at).await.with_context(|| format!("acquire {key}"))
     }
 
-    /// Releases `key`, and returns when the driver was informed. With `keep`, the record is kept if the client can do
-    /// so.
-    pub(crate) async fn release(&self, key: &str, keep: bool, timeout: Duration) -> anyhow::Result<u64> {
-        let option = if keep && self.offers("keep") { " keep" } else { "" };
+    /// Releases `key` in the client's default way. Returns the time at which the client informed the driver.
+    pub(crate) async fn release(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
+        let mark = self.send(&format!("release {key}"))?;
+        self.wait_for_released(mark, key, timeout).await
+    }
+
+    /// As `release`, but keeps the record if the client is able to.
+    pub(crate) async fn release_keeping_record(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
+        let option = if self.offers("keep") { " keep" } else { "" };
         let mark = self.send(&format!("release {key}{option}"))?;
-        let released = |event: &Event| match event {
-            Event::Released { at, key: of } if of == key => Some(*at),
-            _ => None,
-        };
-        self.wait_for(mark, timeout, released).await.with_context(|| format!("release {key}"))
+        self.wait_for_released(mark, key, timeout).await
     }
 
-    /// Acquires `count` locks, and returns the mark before the first.
+    async fn wait_for_released(&self, mark: Mark, key: &str, timeout: Duration) -> anyhow::Result<u64> {
+        let released_at = |event: &Event| match event {
+            Event::Released { at, key: released } if released == key => Some(*at),
+            _ => None,
+        };
+        self.wait_for(mark, timeout, released_at).await.with_context(|| format!("release {key}"))
+    }
+
+    /// Acquires `count` locks whose keys start with `prefix`. Returns the mark before the first acquisition.
     pub(crate) async fn hold(&self, prefix: &str, count: usize, timeout: Duration) -> anyhow::Result<Mark> {
         let mark = self.send(&format!("hold {prefix} {count}"))?;
-        let acquired =
-            |event: &Event| matches!(event, Event::Acquired { key, .. } if key.starts_with(prefix)).then_some(());
-        let held = self.collect(mark, count, timeout, acquired).await?.len();
-        anyhow::ensure!(held == count, "not all were acquired within {timeout:?}");
+
+        let as_acquisition = |event: &Event| match event {
+            Event::Acquired { key, .. } if key.starts_with(prefix) => Some(()),
+            _ => None,
+        };
+        let acquisitions = self.collect(mark, count, timeout, as_acquisition).await?;
+        anyhow::ensure!(acquisitions.len() == count, "not all were acquired within {timeout:?}");
         Ok(mark)
     }
 
-    /// Acquires and releases a lock. The first acquisition loads code and opens connections.
+    /// Acquires and releases a lock, because the first acquisition loads code and opens connections.
     pub(crate) async fn warm_up(&self) -> anyhow::Result<()> {
         self.acquire("warm", START_TIMEOUT).await?;
-        self.release("warm", false, START_TIMEOUT).await.map(drop)
+        self.release("warm", START_TIMEOUT).await?;
+        Ok(())
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {

@@ -24,7 +24,7 @@ pub(crate) struct Setup {
     /// The Cargo profile of the build.
     pub(crate) profile: String,
     pub(crate) quick: bool,
-    /// Counts and durations relative to a full run.
+    /// The factor by which the counts and durations of a full run were multiplied.
     pub(crate) scale: f64,
     pub(crate) round_trip_ms: u64,
 }
@@ -35,12 +35,12 @@ pub(crate) struct ScenarioRun {
     pub(crate) name: Scenario,
     pub(crate) date: String,
     pub(crate) revision: String,
-    /// Names and versions of the other clients.
+    /// The names and versions of the other clients.
     pub(crate) peers: Vec<String>,
     /// How many clients ran side by side. With 1, they ran one after the other.
     pub(crate) clients_at_once: usize,
     pub(crate) host_usage: HostUsage,
-    /// The errors of clients with which it failed.
+    /// One error for each client with which the scenario failed.
     pub(crate) failures: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct ScenarioRun {
 pub(crate) struct Client {
     pub(crate) name: String,
     pub(crate) loops: Option<Vec<contention::Loop>>,
-    /// `loops` with 80 workers.
+    /// The scenario `loops` with 80 workers.
     pub(crate) crowds: Option<Vec<contention::Loop>>,
     pub(crate) contention: Option<contention::Measurement>,
     pub(crate) overload: Option<Vec<overload::Load>>,
@@ -61,7 +61,7 @@ pub(crate) struct Client {
     pub(crate) slow: Option<degraded::Measurement>,
     pub(crate) dead: Option<degraded::Measurement>,
     pub(crate) cut: Option<cut::Measurement>,
-    /// `cut` with all processors busy.
+    /// The scenario `cut` with all processors busy.
     pub(crate) cut_busy: Option<cut::Measurement>,
     pub(crate) pause: Option<pause::Measurement>,
     pub(crate) many: Option<many::Measurement>,
@@ -74,6 +74,7 @@ impl Client {
         Self { name: name.into(), ..Self::default() }
     }
 
+    /// Takes the measurement of one scenario from `new`.
     fn replace(&mut self, scenario: Scenario, new: Self) {
         match scenario {
             Scenario::Loops => self.loops = new.loops,
@@ -103,13 +104,14 @@ impl Results {
         read().with_context(|| path.display().to_string())
     }
 
-    /// Replaces a scenario for all clients, also for those that did not take part: a row never mixes two runs.
+    /// Replaces a scenario for all clients, also for clients that did not take part, so that no row mixes two runs.
     pub(crate) fn replace(&mut self, run: ScenarioRun, mut measured: Vec<Client>) {
         for client in &mut self.clients {
             let new = measured.extract_if(.., |new| new.name == client.name).next();
             client.replace(run.name, new.unwrap_or_default());
         }
         self.clients.extend(measured);
+
         self.scenarios.retain(|old| old.name != run.name);
         self.scenarios.push(run);
         self.scenarios.sort_by_key(|run| run.name);
@@ -121,22 +123,35 @@ mod tests {
     use super::*;
 
     fn run(name: Scenario, revision: &str) -> ScenarioRun {
-        let host_usage = HostUsage { minutes: 1.0, load_mean: 0.0, load_max: 0.0, cpus_percent: 0.0 };
-        let (date, peers, failures) = Default::default();
-        ScenarioRun { name, date, revision: revision.into(), peers, clients_at_once: 1, host_usage, failures }
+        ScenarioRun {
+            name,
+            date: String::new(),
+            revision: revision.into(),
+            peers: Vec::new(),
+            clients_at_once: 1,
+            host_usage: HostUsage { minutes: 1.0, load_mean: 0.0, load_max: 0.0, cpus_percent: 0.0 },
+            failures: Vec::new(),
+        }
     }
 
     #[test]
     fn run_replaces_its_scenario_for_all_clients_and_keeps_the_others() {
-        let lost = |lost| Some(degraded::Measurement { locks: 9, lost, writes_per_heartbeat: 1.0 });
-        let slow = |name, count| Client { slow: lost(count), ..Client::named(name) };
+        // The number of lost locks identifies a measurement.
+        let measurement = |lost| Some(degraded::Measurement { locks: 9, lost, writes_per_heartbeat: 1.0 });
+        let slow = |name, lost| Client { slow: measurement(lost), ..Client::named(name) };
+        let dead = |name, lost| Client { dead: measurement(lost), ..Client::named(name) };
         let mut results = Results::default();
         results.replace(run(Scenario::Slow, "old"), vec![slow("a", 1), slow("b", 2)]);
-        results.replace(run(Scenario::Dead, "old"), vec![Client { dead: lost(3), ..Client::named("a") }]);
+        results.replace(run(Scenario::Dead, "old"), vec![dead("a", 3)]);
+
         results.replace(run(Scenario::Slow, "new"), vec![slow("c", 5), slow("a", 4)]);
-        let losses = |client: &Client| [&client.slow, &client.dead].map(|it| it.as_ref().map(|it| it.lost));
-        let losses: Vec<_> = results.clients.iter().map(losses).collect();
-        assert_eq!(losses, [[Some(4), Some(3)], [None, None], [Some(5), None]]);
-        assert_eq!(results.scenarios.iter().map(|run| &run.revision).collect::<Vec<_>>(), ["new", "old"]);
+
+        let lost = |measurement: &Option<degraded::Measurement>| measurement.as_ref().map(|found| found.lost);
+        let lost_when_slow: Vec<_> = results.clients.iter().map(|client| lost(&client.slow)).collect();
+        assert_eq!(lost_when_slow, [Some(4), None, Some(5)]);
+        let lost_when_dead: Vec<_> = results.clients.iter().map(|client| lost(&client.dead)).collect();
+        assert_eq!(lost_when_dead, [Some(3), None, None]);
+        let revisions: Vec<_> = results.scenarios.iter().map(|run| &run.revision).collect();
+        assert_eq!(revisions, ["new", "old"]);
     }
 }

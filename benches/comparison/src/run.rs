@@ -50,24 +50,27 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
-    let plan =
-        Plan { round_trip: Duration::from_millis(options.round_trip_ms), quick: options.quick, scale: options.scale };
     let Options { quick, scale, round_trip_ms, .. } = *options;
-    let setup = Setup { host: host::name()?, profile: profile()?, quick, scale, round_trip_ms };
-    let mut run = Run { options, plan, setup, revision: revision(), kinds: kinds(options)?, peers: Vec::new() };
-    for kind in run.kinds.iter().filter(|kind| kind.is_plain_peer()) {
-        run.peers.push(version(&plan, kind).await?);
+    let plan = Plan { round_trip: Duration::from_millis(round_trip_ms), quick, scale };
+    let setup = Setup { host: host::description()?, profile: profile()?, quick, scale, round_trip_ms };
+    let revision = revision();
+    let kinds = selected_kinds(options)?;
+
+    let mut peers = Vec::new();
+    for kind in kinds.iter().filter(|kind| kind.is_other_client_with_defaults()) {
+        peers.push(version(&plan, kind).await?);
     }
-    // Fails before anything is measured.
-    run.stored()?;
-    let selected = |scenario: &Scenario| options.only.is_empty() || options.only.contains(scenario);
-    let (waiting, others): (Vec<_>, Vec<_>) =
-        Scenario::value_variants().iter().copied().filter(selected).partition(|scenario| scenario.measures_waiting());
-    let mut failures = Vec::new();
-    for (scenarios, at_once) in [(waiting, options.scenarios_at_once.max(1)), (others, 1)] {
-        let runs = stream::iter(scenarios).map(|scenario| run.scenario(scenario));
-        failures.extend(runs.buffer_unordered(at_once).try_concat().await?);
-    }
+
+    // If the stored results do not fit this run, the run fails before it measures anything.
+    let run = Run { options, plan, setup, revision, kinds, peers };
+    run.stored_results()?;
+
+    let is_selected = |scenario: &Scenario| options.only.is_empty() || options.only.contains(scenario);
+    let selected = Scenario::value_variants().iter().copied().filter(is_selected);
+    let (waiting, busy): (Vec<_>, Vec<_>) = selected.partition(|scenario| scenario.measures_waiting());
+    let mut failures = run.scenarios(waiting, options.scenarios_at_once.max(1)).await?;
+    failures.extend(run.scenarios(busy, 1).await?);
+
     anyhow::ensure!(failures.is_empty(), "some scenarios failed: {failures:#?}");
     Ok(())
 }
@@ -78,37 +81,45 @@ struct Run<'a> {
     setup: Setup,
     revision: String,
     kinds: Vec<Kind>,
-    /// Names and versions of the other clients.
+    /// The names and versions of the other clients.
     peers: Vec<String>,
 }
 
 impl Run<'_> {
-    /// The results that this run adds to. Only a run of all scenarios replaces those of another setup.
-    fn stored(&self) -> anyhow::Result<Results> {
+    /// The results that this run adds to. Only a run of all scenarios may replace the results of another setup.
+    fn stored_results(&self) -> anyhow::Result<Results> {
         let path = self.options.out.join(report::RESULTS);
+        let runs_all_scenarios = self.options.only.is_empty();
+
         match Results::read(&path) {
             Ok(stored) if stored.setup == self.setup => Ok(stored),
-            other if path.exists() && !self.options.only.is_empty() => {
-                anyhow::bail!(
-                    "{} is from {:?}: run all scenarios, or choose another --out",
-                    path.display(),
-                    other?.setup
-                )
+            stored if path.exists() && !runs_all_scenarios => {
+                let setup = stored?.setup;
+                anyhow::bail!("{} is from {setup:?}: run all scenarios, or choose another --out", path.display())
             }
             _ => Ok(Results { setup: self.setup.clone(), ..Results::default() }),
         }
     }
 
+    /// Runs the scenarios, up to `at_once` of them concurrently. Returns the failures.
+    async fn scenarios(&self, scenarios: Vec<Scenario>, at_once: usize) -> anyhow::Result<Vec<String>> {
+        let runs = stream::iter(scenarios).map(|scenario| self.scenario(scenario));
+        runs.buffer_unordered(at_once).try_concat().await
+    }
+
     /// Runs one scenario and writes the report, so that an aborted run keeps its results. Returns the failures.
     async fn scenario(&self, scenario: Scenario) -> anyhow::Result<Vec<String>> {
-        let alone = scenario.runs_clients_alone() && !self.plan.quick;
-        let at_once = if alone { 1 } else { self.options.side_by_side.max(1) };
+        let one_by_one = scenario.runs_clients_alone() && !self.plan.quick;
+        let at_once = if one_by_one { 1 } else { self.options.side_by_side.max(1) };
         let mut clients: Vec<_> = self.kinds.iter().map(|kind| Client::named(&kind.name)).collect();
-        let pairs = self.kinds.iter().zip(&mut clients).filter(|(kind, _)| kind.runs(scenario));
-        let runs: Vec<_> = pairs.map(|(kind, client)| measure(scenario, &self.plan, kind, client)).collect();
-        let _busy = (scenario == Scenario::CutBusy).then(BusyThreads::start).transpose()?;
-        let (outcomes, host_usage) =
-            host::measure_usage(stream::iter(runs).buffer_unordered(at_once).collect::<Vec<_>>()).await?;
+        let participants = self.kinds.iter().zip(&mut clients).filter(|(kind, _)| kind.runs(scenario));
+        let measurements: Vec<_> =
+            participants.map(|(kind, client)| measure(scenario, &self.plan, kind, client)).collect();
+
+        let _busy = if scenario == Scenario::CutBusy { Some(BusyThreads::start()?) } else { None };
+        let all_measurements = stream::iter(measurements).buffer_unordered(at_once).collect::<Vec<_>>();
+        let (outcomes, host_usage) = host::measure_usage(all_measurements).await?;
+
         let clients_at_once = at_once.min(outcomes.len());
         let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
         let run = ScenarioRun {
@@ -120,18 +131,25 @@ impl Run<'_> {
             host_usage,
             failures: failures.clone(),
         };
-        let mut results = self.stored()?;
+
+        let mut results = self.stored_results()?;
         results.replace(run, clients);
         report::write(&results, &self.options.out)?;
         Ok(failures)
     }
 }
 
+/// Runs one scenario with one client, and prints the progress. The error is a text for the report.
 async fn measure(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) -> Result<(), String> {
     let name = format!("{}: {}", scenario.name(), kind.name);
     eprintln!("{name}");
-    let outcome = run_scenario(scenario, plan, kind, client).await;
-    outcome.map_err(|error| format!("{name}: {error:#}")).inspect_err(|failure| eprintln!("!! {failure}"))
+
+    if let Err(error) = run_scenario(scenario, plan, kind, client).await {
+        let failure = format!("{name}: {error:#}");
+        eprintln!("!! {failure}");
+        return Err(failure);
+    }
+    Ok(())
 }
 
 async fn run_scenario(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut Client) -> anyhow::Result<()> {
@@ -157,32 +175,38 @@ async fn run_scenario(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut
     Ok(())
 }
 
-fn kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
+/// The clients that the options select, without those whose driver is not built.
+fn selected_kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
     let all = Kind::all()?;
-    if let Some(unknown) = options.clients.iter().find(|name| all.iter().all(|kind| kind.name != **name)) {
-        let names: Vec<_> = all.iter().map(|kind| kind.name.as_str()).collect();
-        anyhow::bail!("there is no client {unknown}, only {}", names.join(", "));
+    let names: Vec<_> = all.iter().map(|kind| kind.name.as_str()).collect();
+    for name in &options.clients {
+        anyhow::ensure!(names.contains(&name.as_str()), "there is no client {name}, only {}", names.join(", "));
     }
-    let selected = |kind: &Kind| options.clients.is_empty() || options.clients.contains(&kind.name);
-    let (built, missing): (Vec<_>, Vec<_>) =
-        all.into_iter().filter(selected).partition(|kind| kind.missing_build().is_none());
-    for kind in missing {
-        eprintln!("!! {} IS NOT MEASURED: build it first with {}", kind.name, kind.missing_build().unwrap_or_default());
+
+    let is_selected = |kind: &Kind| options.clients.is_empty() || options.clients.contains(&kind.name);
+    let mut built = Vec::new();
+    for kind in all.into_iter().filter(is_selected) {
+        match kind.missing_build() {
+            Some(instructions) => eprintln!("!! {} IS NOT MEASURED: build it first with {instructions}", kind.name),
+            None => built.push(kind),
+        }
     }
+
     anyhow::ensure!(!built.is_empty(), "no client to measure");
     Ok(built)
 }
 
-/// Name and version of the client, as its driver reports them.
+/// The name and the version of a client, as its driver reports them.
 async fn version(plan: &Plan, kind: &Kind) -> anyhow::Result<String> {
     let network = plan.network().await?;
-    Ok(Peer::start(kind, &network, LeaseSettings::default()).await?.version.clone())
+    let peer = Peer::start(kind, &network, LeaseSettings::DEFAULT).await?;
+    Ok(peer.version)
 }
 
-/// The revision of the working tree, if git knows it.
+/// The revision of the working tree, or `unknown` if git cannot tell.
 fn revision() -> String {
-    let git = std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output();
-    let text =
-        git.ok().filter(|output| output.status.success()).and_then(|output| String::from_utf8(output.stdout).ok());
-    text.map_or_else(|| "unknown".into(), |text| text.trim().to_owned())
+    match std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output() {
+        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        _ => "unknown".into(),
+    }
 }

@@ -20,7 +20,7 @@ mod steps;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// In the order in which they start.
+/// The scenarios, in the order in which they start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scenario {
@@ -48,12 +48,14 @@ impl Scenario {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether it can run beside other scenarios. The rest measure processor time, or saturate the host.
+    /// Whether the scenario mostly waits, and can therefore run beside other scenarios. The remaining scenarios measure
+    /// processor time, or saturate the host.
     pub(crate) fn measures_waiting(self) -> bool {
         !matches!(self, Self::Crowds | Self::Overload | Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
     }
 
-    /// Whether each client needs the host for itself. In `contention`, others would run while 18 Java processes start.
+    /// Whether each client needs the host for itself. In `contention`, the other clients would otherwise be measured
+    /// while 18 Java processes start.
     pub(crate) fn runs_clients_alone(self) -> bool {
         matches!(self, Self::Contention | Self::Overload | Self::Many | Self::Ladder)
     }

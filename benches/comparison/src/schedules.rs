@@ -26,29 +26,35 @@ use replica::{ELECTION, Scheduler, Start};
 
 const REPLICAS: usize = 3;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// After the last fault, so that late runs are seen too.
+/// How long the replicas run on after the time of the faults, so that late runs are seen too.
 const SETTLE_SECONDS: u64 = 10;
-/// More than a start and a failover take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A limit that is longer than a replica's start or a failover.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const MILLIS_BETWEEN_FAULTS: Range<u64> = 3_000..8_000;
+const MILLIS_OF_FAULT: Range<u64> = 1_000..6_000;
+
 const MANY_JOBS: usize = 100;
 const MANY_JOBS_SECONDS: u64 = 15;
+/// This crate creates the records of the jobs during this time, which is not measured.
+const WARM_UP_SECONDS: u64 = 4;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// How long replicas are killed and frozen.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Chooses the faults.
+    /// The seed from which the faults are drawn.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     println!("A job each second, {REPLICAS} replicas that are killed and frozen:\n");
-    let rows = Scheduler::value_variants().iter().map(|scheduler| run_with_faults(*scheduler, options));
-    let rows = futures::future::try_join_all(rows).await?;
+    let runs = Scheduler::value_variants().iter().map(|scheduler| run_with_faults(*scheduler, options));
+    let rows = futures::future::try_join_all(runs).await?;
     let head = ["scheduler", "faults", "terms", "due", "run more than once", "left out", "reported", "latest start"];
     println!("{}", grid(&head, &rows));
+
     println!("{MANY_JOBS} jobs each second for {MANY_JOBS_SECONDS} s, in one process:\n");
     let rows = [run_many_jobs(Scheduler::Schedule).await?, run_many_jobs(Scheduler::TokioCron).await?];
     println!("{}", grid(&["scheduler", "runs", "late, p50", "late, p99", "memory", "its growth"], &rows));
@@ -57,8 +63,9 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
 
 /// The replicas of one scheduler, and the runs that they have started.
 struct Fleet {
-    /// The same for each replica.
+    /// The arguments with which each replica starts.
     arguments: Vec<String>,
+    /// The standard output of all replicas.
     output: PipeWriter,
     starts: watch::Receiver<Vec<Start>>,
 }
@@ -75,6 +82,7 @@ impl Fleet {
                 }
             }
         });
+
         let mut arguments = vec!["replica".to_owned(), scheduler.name(), jobs.to_string()];
         arguments.extend(endpoint.map(str::to_owned));
         Ok(Self { arguments, output, starts })
@@ -86,36 +94,87 @@ impl Fleet {
         Ok(command.spawn()?)
     }
 
-    /// Waits until a run that was due at this second or later has started. Returns the second of the latest one.
-    async fn wait_for(&self, due: u64) -> anyhow::Result<u64> {
-        let mut starts = self.starts.clone();
-        let latest = |starts: &[Start]| starts.last().map_or(0, |start| start.due);
-        let found = timeout(PATIENCE, starts.wait_for(|starts| latest(starts) >= due)).await;
-        Ok(latest(&found.context("no job runs")??))
+    /// Waits for the first run. Returns the second at which the latest run was due.
+    async fn wait_for_first_run(&self) -> anyhow::Result<u64> {
+        self.wait_for_run_due_at(1).await
+    }
+
+    /// Waits until a run has started that was due at `second` or later. Returns the second at which the latest run was
+    /// due.
+    async fn wait_for_run_due_at(&self, second: u64) -> anyhow::Result<u64> {
+        let mut receiver = self.starts.clone();
+        let latest_due = |starts: &[Start]| starts.last().map_or(0, |start| start.due);
+
+        let started = receiver.wait_for(|starts| latest_due(starts) >= second);
+        let starts = timeout(TIMEOUT, started).await.context("no job runs")??;
+        Ok(latest_due(&starts))
     }
 }
 
-/// Returns the scheduler's row of the table.
+/// Runs one job on several replicas under faults. Returns the scheduler's row of the table.
 async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Result<Vec<String>> {
-    let network = Network::start(ROUND_TRIP, &[(LOCKS, None)]).await?;
-    let access = network.endpoint();
-    let endpoint = access.url();
-    let fleet = Fleet::new(scheduler, 1, Some(&endpoint))?;
+    const JOBS: usize = 1;
+
+    let network = Network::start(ROUND_TRIP, &[LOCKS]).await?;
+    let endpoint = network.endpoint();
+    let url = endpoint.url();
+    let fleet = Fleet::new(scheduler, JOBS, Some(&url))?;
     let mut replicas = (0..REPLICAS).map(|_| fleet.start_replica()).collect::<anyhow::Result<Vec<_>>>()?;
-    let first = fleet.wait_for(1).await? + 1;
+    let first_second = fleet.wait_for_first_run().await? + 1;
+    let measured_seconds = first_second..first_second + options.seconds;
+
+    let faults = inject_faults(&fleet, &mut replicas, options).await?;
+    fleet.wait_for_run_due_at(measured_seconds.end + SETTLE_SECONDS).await?;
+    for replica in &mut replicas {
+        replica.kill().await?;
+    }
+
+    let starts = fleet.starts.borrow().clone();
+    let due = usize::try_from(options.seconds)?;
+    let occurrences = Occurrences::count(&starts, measured_seconds);
+    let left_out = due - occurrences.ran;
+
+    // An occurrence counts as reported if the job's record has it, although no replica has started it.
+    let ever_ran = Occurrences::count(&starts, 0..u64::MAX).ran;
+    let reported = recorded_occurrences(&url).await?.saturating_sub(ever_ran).min(left_out);
+
+    let terms: BTreeSet<u64> = starts.iter().filter_map(|start| start.term).collect();
+    let latest_start = starts.iter().map(|start| start.late).fold(0.0, f64::max);
+    Ok(vec![
+        scheduler.name(),
+        faults.to_string(),
+        terms.len().to_string(),
+        due.to_string(),
+        occurrences.repeated.to_string(),
+        left_out.to_string(),
+        reported.to_string(),
+        format!("{latest_start:.1} s"),
+    ])
+}
+
+/// Kills or freezes one replica after another, as long as the faults fit into `options.seconds`. Returns their number.
+async fn inject_faults(fleet: &Fleet, replicas: &mut [Child], options: &Options) -> anyhow::Result<usize> {
     let mut random = fastrand::Rng::with_seed(options.seed);
-    let (mut faults, mut left) = (0, Duration::from_secs(options.seconds));
+    let mut time_left = Duration::from_secs(options.seconds);
+    let mut faults = 0;
+
     loop {
-        let (pause, length) = (random.u64(3_000..8_000), random.u64(1_000..6_000));
-        let (pause, length) = (Duration::from_millis(pause), Duration::from_millis(length));
-        let Some(rest) = left.checked_sub(pause + length) else { break };
-        (faults, left) = (faults + 1, rest);
+        let pause = Duration::from_millis(random.u64(MILLIS_BETWEEN_FAULTS));
+        let length = Duration::from_millis(random.u64(MILLIS_OF_FAULT));
+        if pause + length > time_left {
+            return Ok(faults);
+        }
+        time_left -= pause + length;
+        faults += 1;
         sleep(pause).await;
-        // The replica that started the latest run: if there is a leader, it is the leader.
-        let latest = fleet.starts.borrow().last().map(|start| start.process);
-        let index = replicas.iter().position(|replica| replica.id() == latest).unwrap_or_default();
+
+        // The fault hits the replica that started the latest run, which is the leader if the scheduler has a leader.
+        let latest_process = fleet.starts.borrow().last().map(|start| start.process);
+        let index = replicas.iter().position(|replica| replica.id() == latest_process).unwrap_or_default();
         let replica = &mut replicas[index];
-        if random.bool() {
+
+        let is_crash = random.bool();
+        if is_crash {
             replica.kill().await?;
             sleep(length).await;
             *replica = fleet.start_replica()?;
@@ -125,22 +184,6 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
             kill_process(pid(replica)?, Signal::CONT)?;
         }
     }
-    fleet.wait_for(first + options.seconds + SETTLE_SECONDS).await?;
-    for replica in &mut replicas {
-        replica.kill().await?;
-    }
-    let starts = fleet.starts.borrow().clone();
-    let (ran, repeated) = count_runs(&starts, first..first + options.seconds);
-    let due = usize::try_from(options.seconds)?;
-    let locks = LockClient::builder(&sdk::client(&endpoint), LOCKS).build().await?;
-    let jobs = ScheduleAdmin::new(&locks, ELECTION)?.jobs().await?;
-    // The record of the job also counts occurrences that no replica has started. tokio-cron-scheduler has no record.
-    let known: u64 = jobs.iter().map(|job| job.runs + job.open.len() as u64 + job.missed).sum();
-    let reported = usize::try_from(known)?.saturating_sub(count_runs(&starts, 0..u64::MAX).0).min(due - ran);
-    let terms = starts.iter().filter_map(|start| start.term).collect::<BTreeSet<_>>().len();
-    let latest = starts.iter().map(|start| start.late).fold(0.0, f64::max);
-    let counts = [faults, terms, due, repeated, due - ran, reported].map(|count| count.to_string());
-    Ok([&[scheduler.name()], &counts[..], &[format!("{latest:.1} s")]].concat())
 }
 
 fn pid(child: &Child) -> anyhow::Result<Pid> {
@@ -148,35 +191,61 @@ fn pid(child: &Child) -> anyhow::Result<Pid> {
     Pid::from_raw(i32::try_from(id)?).context("no process")
 }
 
-/// How many occurrences of one job ran in a period, and how many of them more than once.
-fn count_runs(starts: &[Start], period: Range<u64>) -> (usize, usize) {
-    let mut runs = BTreeMap::<u64, usize>::new();
-    for start in starts.iter().filter(|start| period.contains(&start.due)) {
-        *runs.entry(start.due).or_default() += 1;
-    }
-    (runs.len(), runs.values().filter(|count| **count > 1).count())
+/// How many occurrences the records of the jobs count as run, open or missed. tokio-cron-scheduler has no records.
+async fn recorded_occurrences(url: &str) -> anyhow::Result<usize> {
+    let locks = LockClient::builder(&sdk::client(url), LOCKS.name).build().await?;
+    let jobs = ScheduleAdmin::new(&locks, ELECTION)?.jobs().await?;
+
+    let recorded: u64 = jobs.iter().map(|job| job.runs + job.open.len() as u64 + job.missed).sum();
+    Ok(usize::try_from(recorded)?)
 }
 
-/// Returns the scheduler's row of the table.
+/// The occurrences of one job within a period.
+#[derive(Debug, PartialEq)]
+struct Occurrences {
+    /// How many occurrences ran at least once.
+    ran: usize,
+    /// How many occurrences ran more than once.
+    repeated: usize,
+}
+
+impl Occurrences {
+    fn count(starts: &[Start], period: Range<u64>) -> Self {
+        let mut runs_by_second = BTreeMap::<u64, usize>::new();
+        for start in starts.iter().filter(|start| period.contains(&start.due)) {
+            *runs_by_second.entry(start.due).or_default() += 1;
+        }
+        Self { ran: runs_by_second.len(), repeated: runs_by_second.values().filter(|runs| **runs > 1).count() }
+    }
+}
+
+/// Runs many jobs in one process without faults. Returns the scheduler's row of the table.
 async fn run_many_jobs(scheduler: Scheduler) -> anyhow::Result<Vec<String>> {
-    // tokio-cron-scheduler polls each half second. So the moment of its start decides how late its runs are.
+    // The process starts at a random moment. tokio-cron-scheduler polls each half second, so the moment of its start
+    // decides how late its runs are.
     sleep(Duration::from_millis(fastrand::u64(0..1_000))).await;
     let fleet = Fleet::new(scheduler, MANY_JOBS, None)?;
     let process = fleet.start_replica()?;
-    let memory = || anyhow::Ok(Usage::of(pid(&process)?)?.resident_bytes / f64::from(1 << 20));
-    // This crate creates the records of the jobs in the first seconds.
-    let first = fleet.wait_for(1).await? + 4;
-    fleet.wait_for(first).await?;
-    let before = memory()?;
-    let end = first + MANY_JOBS_SECONDS;
-    fleet.wait_for(end + 1).await?;
-    let after = memory()?;
+    let first_second = fleet.wait_for_first_run().await? + WARM_UP_SECONDS;
+    let measured_seconds = first_second..first_second + MANY_JOBS_SECONDS;
+
+    fleet.wait_for_run_due_at(measured_seconds.start).await?;
+    let mib_before = Usage::of(pid(&process)?)?.resident_mib();
+    fleet.wait_for_run_due_at(measured_seconds.end + 1).await?;
+    let mib_after = Usage::of(pid(&process)?)?.resident_mib();
+
     let starts = fleet.starts.borrow().clone();
-    let measured = starts.iter().filter(|start| (first..end).contains(&start.due));
-    let late = Summary::of(&measured.map(|start| start.late * 1e3).collect::<Vec<_>>());
-    let times = [late.p50, late.p99].map(|millis| format!("{millis:.0} ms"));
-    let sizes = [after, after - before].map(|size| format!("{size:.1} MiB"));
-    Ok([&[scheduler.name(), late.count.to_string()], &times[..], &sizes[..]].concat())
+    let measured = starts.iter().filter(|start| measured_seconds.contains(&start.due));
+    let delays_ms: Vec<f64> = measured.map(|start| start.late * 1e3).collect();
+    let delay_ms = Summary::of(&delays_ms);
+    Ok(vec![
+        scheduler.name(),
+        delay_ms.count.to_string(),
+        format!("{:.0} ms", delay_ms.p50),
+        format!("{:.0} ms", delay_ms.p99),
+        format!("{mib_after:.1} MiB"),
+        format!("{:.1} MiB", mib_after - mib_before),
+    ])
 }
 
 #[cfg(test)]
@@ -186,7 +255,8 @@ mod tests {
     #[test]
     fn occurrences_are_counted_once_and_within_the_period() {
         let starts = [9, 10, 12, 12, 12, 14].map(|due| Start { due, late: 0.1, process: 1, term: None });
-        assert_eq!(count_runs(&starts, 10..14), (2, 1));
-        assert_eq!(count_runs(&starts, 0..u64::MAX), (4, 1));
+
+        assert_eq!(Occurrences::count(&starts, 10..14), Occurrences { ran: 2, repeated: 1 });
+        assert_eq!(Occurrences::count(&starts, 0..u64::MAX), Occurrences { ran: 4, repeated: 1 });
     }
 }

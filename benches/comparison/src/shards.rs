@@ -1,4 +1,5 @@
-//! This crate's shards beside the lease coordinator of the Kinesis Client Library: calm, a crash and a join.
+//! This crate's shards beside the lease coordinator of the Kinesis Client Library (KCL): in the steady state,
+//! after a crash and after a join.
 
 pub(crate) mod member;
 mod owners;
@@ -10,8 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use dynamo_elector_rig::clock::now;
-use dynamo_elector_rig::server::Call;
-use dynamo_elector_rig::server::Server;
+use dynamo_elector_rig::server::{Call, Server};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -21,15 +21,19 @@ use crate::peer::kind::LOCKS;
 use crate::report::table::grid;
 use crate::statistics::{Summary, seconds};
 use member::SHARDS;
-use owners::Owners;
+use owners::{GroupSize, Owners};
 
 const MEMBERS: usize = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// More than a start and a recovery take.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// KCL looks for leases with this period. This crate watches all members for as long after a start.
+/// A limit that is longer than a group's start or recovery.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// KCL looks for leases with this period. This crate watches all members for the same time after a start.
 const PERIOD: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// Many Java virtual machines start concurrently, and these options leave the processors to the others.
+const JAVA_OPTIONS: [&str; 3] =
+    ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"];
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -48,49 +52,68 @@ pub(crate) struct Options {
 enum Client {
     Shards,
     Kcl,
-    /// With `maxLeasesToStealAtOneTime` raised from one to all.
+    /// KCL with `maxLeasesToStealAtOneTime` raised from one to all.
     TunedKcl,
 }
 
+impl Client {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Shards => "this crate",
+            Self::Kcl => "KCL",
+            Self::TunedKcl => "KCL, tuned",
+        }
+    }
+}
+
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
-    ensure!(
-        options.jar.exists(),
-        "{} is missing: run `mvn -f benches/comparison/peers/kcl package`",
-        options.jar.display()
-    );
-    let clients = [("this crate", Client::Shards), ("KCL", Client::Kcl), ("KCL, tuned", Client::TunedKcl)];
-    let rows = clients.map(async |(name, client)| {
-        anyhow::Ok([vec![name.to_owned()], measure(client, options).await.context(name)?].concat())
-    });
+    let jar = &options.jar;
+    ensure!(jar.exists(), "{} is missing: run `mvn -f benches/comparison/peers/kcl package`", jar.display());
+
+    let clients = [Client::Shards, Client::Kcl, Client::TunedKcl];
+    let measurements = clients.map(async |client| measure(client, options).await.context(client.name()));
+    let rows = futures::future::try_join_all(measurements).await?;
+
     let head = ["", "writes a minute", "write / read units", "crash to all running", "join to balance", "two owners"];
-    println!("{}", grid(&head, &futures::future::try_join_all(rows).await?));
+    println!("{}", grid(&head, &rows));
     Ok(())
 }
 
-/// Returns the client's cells of the table.
+/// Returns the client's row of the table. Each round measures a crash, and the first round also measures the steady state
+/// and a join.
 async fn measure(client: Client, options: &Options) -> anyhow::Result<Vec<String>> {
-    let (mut recoveries, mut cost, mut join) = (Vec::new(), Vec::new(), Vec::new());
     let mut rounds = options.crashes;
     if client == Client::TunedKcl {
-        // The setting concerns only joins. The virtual machines of the other group start first.
+        // The tuned setting affects only joins, so one round is enough. The round starts a minute late, after the
+        // virtual machines of the other KCL group.
         rounds = 1;
         sleep(MINUTE).await;
     }
+
+    let mut cost_cells = Vec::new();
+    let mut recoveries = Vec::new();
+    let mut join_cells = Vec::new();
     for round in 0..rounds {
         let mut group = Group::start(client, options).await?;
         // Each crash falls into another part of the period.
         sleep(PERIOD + PERIOD.mul_f64(f64::from(round) + fastrand::f64()) / rounds).await;
+
         if round == 0 {
-            cost = group.calm().await;
+            cost_cells = group.measure_steady_state().await;
         }
-        recoveries.push(group.crash().await?);
+        recoveries.push(group.measure_crash().await?);
         eprintln!("{client:?}: recovered in {recoveries:.1?} s");
         if round == 0 {
-            join = group.join().await?;
+            join_cells = group.measure_join().await?;
         }
     }
+
     let Summary { min, mean, max, .. } = Summary::of(&recoveries);
-    Ok([cost, vec![format!("{mean:.1} s ({min:.1} to {max:.1})")], join].concat())
+    let mut row = vec![client.name().to_owned()];
+    row.extend(cost_cells);
+    row.push(format!("{mean:.1} s ({min:.1} to {max:.1})"));
+    row.extend(join_cells);
+    Ok(row)
 }
 
 /// The members of one client, on an engine of their own.
@@ -98,96 +121,117 @@ struct Group<'a> {
     client: Client,
     options: &'a Options,
     members: Vec<Child>,
-    network: Network,
+    _network: Network,
     endpoint: Server,
+    /// The standard output of all members.
     output: PipeWriter,
     owners: watch::Sender<Owners>,
 }
 
 impl<'a> Group<'a> {
-    /// Returns when the group is balanced.
+    /// Starts the members, and waits until the group is balanced.
     async fn start(client: Client, options: &'a Options) -> anyhow::Result<Self> {
-        let network = Network::start(ROUND_TRIP, &[(LOCKS, None)]).await?;
-        let (endpoint, (input, output)) = (network.endpoint(), std::io::pipe()?);
+        let network = Network::start(ROUND_TRIP, &[LOCKS]).await?;
+        let endpoint = network.endpoint();
+        let (input, output) = std::io::pipe()?;
         let owners = watch::Sender::new(Owners::default());
         let mut group =
-            Self { client, options, members: Vec::new(), network, endpoint, output, owners: owners.clone() };
+            Self { client, options, members: Vec::new(), _network: network, endpoint, output, owners: owners.clone() };
         std::thread::spawn(move || {
             for line in BufReader::new(input).lines().map_while(Result::ok) {
                 owners.send_modify(|owners| owners.note(&line));
             }
         });
+
         if client != Client::Shards {
-            let prepared =
-                group.command()?.args(["prepare", &SHARDS.to_string(), &MEMBERS.to_string()]).status().await?;
-            ensure!(prepared.success(), "the leases were not created");
+            let arguments = ["prepare", &SHARDS.to_string(), &MEMBERS.to_string()];
+            let status = group.command()?.args(arguments).status().await?;
+            ensure!(status.success(), "the leases were not created");
         }
-        (0..MEMBERS).try_for_each(|_| group.add_member())?;
-        let time = group.time_until(PATIENCE, |owners| owners.is_balanced(SHARDS, MEMBERS)).await;
-        ensure!(time.is_some(), "the first shares are {:?}: is this host too busy?", group.owners.borrow().shares());
+        for _ in 0..MEMBERS {
+            group.add_member()?;
+        }
+
+        let balanced_after = group.seconds_until(TIMEOUT, is_balanced).await;
+        let shares = group.owners.borrow().shares();
+        ensure!(balanced_after.is_some(), "the first shares are {shares:?}: is this host too busy?");
         Ok(group)
     }
 
+    /// The client's program, with the group's endpoint as its first argument.
     fn command(&self) -> anyhow::Result<Command> {
-        let is_ours = self.client == Client::Shards;
-        let mut command = Command::new(if is_ours { std::env::current_exe()? } else { "java".into() });
-        if is_ours {
+        let mut command;
+        if self.client == Client::Shards {
+            command = Command::new(std::env::current_exe()?);
             command.arg("member");
         } else {
-            // Many virtual machines start at once, and must leave the processors to each other.
-            command.args([
-                "-XX:TieredStopAtLevel=1",
-                "-XX:+UseSerialGC",
-                "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-                "-jar",
-            ]);
-            command.arg(&self.options.jar);
+            command = Command::new("java");
+            command.args(JAVA_OPTIONS).arg("-jar").arg(&self.options.jar);
         }
+
         command.arg(self.endpoint.url()).env("AWS_EC2_METADATA_DISABLED", "true");
         command.stdout(self.output.try_clone()?).kill_on_drop(true);
         Ok(command)
     }
 
+    /// Starts a member, whose name is its index in `members`.
     fn add_member(&mut self) -> anyhow::Result<()> {
-        let to_steal = (self.client == Client::TunedKcl).then(|| SHARDS.to_string());
-        self.members.push(self.command()?.arg(self.members.len().to_string()).args(to_steal).spawn()?);
+        let mut command = self.command()?;
+        command.arg(self.members.len().to_string());
+        if self.client == Client::TunedKcl {
+            let max_leases_to_steal = SHARDS;
+            command.arg(max_leases_to_steal.to_string());
+        }
+
+        self.members.push(command.spawn()?);
         Ok(())
     }
 
-    /// In seconds. `None` after the limit.
-    async fn time_until(&self, limit: Duration, is_reached: impl FnMut(&Owners) -> bool) -> Option<f64> {
+    /// Waits for a state of the owners, and returns how long the wait took. Returns `None` after the limit.
+    async fn seconds_until(&self, limit: Duration, is_reached: impl FnMut(&Owners) -> bool) -> Option<f64> {
         let start = now();
-        timeout(limit, self.owners.subscribe().wait_for(is_reached)).await.ok().map(|_| seconds(start, now()))
+        let in_time = timeout(limit, self.owners.subscribe().wait_for(is_reached)).await.is_ok();
+        in_time.then(|| seconds(start, now()))
     }
 
-    async fn calm(&self) -> Vec<String> {
+    /// Watches the group for a minute. Returns the table's cells for the writes and the capacity units.
+    async fn measure_steady_state(&self) -> Vec<String> {
         let start = now();
         sleep(MINUTE).await;
-        let calls = self.network.log().of(self.endpoint.client, start);
-        let (writes, reads): (Vec<_>, Vec<_>) = calls.into_iter().partition(Call::is_write);
+
+        let (writes, reads): (Vec<_>, Vec<_>) = self.endpoint.calls_since(start).into_iter().partition(Call::is_write);
         let units = |calls: &[Call]| calls.iter().map(|call| call.units).sum::<f64>();
         vec![writes.len().to_string(), format!("{:.0} / {:.0}", units(&writes), units(&reads))]
     }
 
-    async fn crash(&mut self) -> anyhow::Result<f64> {
-        ensure!(
-            self.owners.borrow().is_balanced(SHARDS, MEMBERS),
-            "shards were lost without a fault: is this host too busy?"
-        );
+    /// Kills the first member. Returns the seconds until all shards run again.
+    async fn measure_crash(&mut self) -> anyhow::Result<f64> {
+        ensure!(is_balanced(&self.owners.borrow()), "shards were lost without a fault: is this host too busy?");
+
         self.members[0].kill().await?;
         self.owners.send_modify(|owners| owners.note_crash("0"));
-        self.time_until(PATIENCE, |owners| owners.running() == SHARDS).await.context("no recovery")
+        self.seconds_until(TIMEOUT, |owners| owners.running() == SHARDS).await.context("no recovery")
     }
 
-    /// Replaces the member that has crashed. The start of its process is not counted.
-    async fn join(&mut self) -> anyhow::Result<Vec<String>> {
+    /// Replaces the member that has crashed. Returns the table's cells for the time until the group is balanced, and for
+    /// the overlaps. The time does not include the start of the new member's process.
+    async fn measure_join(&mut self) -> anyhow::Result<Vec<String>> {
         self.owners.send_modify(Owners::restart_counts);
         self.add_member()?;
-        self.time_until(PATIENCE, |owners| owners.held.len() == MEMBERS).await.context("no new member")?;
+        self.seconds_until(TIMEOUT, |owners| owners.held.len() == MEMBERS).await.context("no new member")?;
+
         let limit = Duration::from_secs(self.options.join_seconds);
-        let time = self.time_until(limit, |owners| owners.is_balanced(SHARDS, MEMBERS)).await;
+        let balanced_after = self.seconds_until(limit, is_balanced).await;
+
         let owners = self.owners.borrow();
-        let time = time.map_or_else(|| format!("over {limit:?}: {:?}", owners.shares()), |time| format!("{time:.1} s"));
+        let time = match balanced_after {
+            Some(seconds) => format!("{seconds:.1} s"),
+            None => format!("over {limit:?}: {:?}", owners.shares()),
+        };
         Ok(vec![time, format!("{} of {} moves", owners.overlaps(), owners.starts)])
     }
+}
+
+fn is_balanced(owners: &Owners) -> bool {
+    owners.is_balanced(GroupSize { shards: SHARDS, members: MEMBERS })
 }

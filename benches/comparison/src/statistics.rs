@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) const SECONDS_PER_HOUR: f64 = 3_600.0;
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     pub(crate) count: usize,
@@ -14,14 +16,23 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Without values, the count is 0 and the other fields are 0 without a meaning.
+    /// Summarizes the values. If there are none, the count is 0, and the other fields are 0 without a meaning.
     pub(crate) fn of(values: &[f64]) -> Self {
+        if values.is_empty() {
+            return Self::default();
+        }
+
         let sorted = sorted(values);
-        let (Some(min), Some(max)) = (sorted.first().copied(), sorted.last().copied()) else { return Self::default() };
         let count = sorted.len();
-        let at = |share: f64| rank(&sorted, share);
-        let mean = sorted.iter().sum::<f64>() / count as f64;
-        Self { count, min, mean, p50: at(0.5), p90: at(0.9), p99: at(0.99), max }
+        Self {
+            count,
+            min: sorted[0],
+            mean: sorted.iter().sum::<f64>() / count as f64,
+            p50: quantile(&sorted, 0.5),
+            p90: quantile(&sorted, 0.9),
+            p99: quantile(&sorted, 0.99),
+            max: sorted[count - 1],
+        }
     }
 }
 
@@ -32,16 +43,21 @@ pub(crate) fn sorted(values: &[f64]) -> Vec<f64> {
 }
 
 /// The smallest value with at least this share of all values at or below it.
-fn rank(sorted: &[f64], share: f64) -> f64 {
+fn quantile(sorted: &[f64], share: f64) -> f64 {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a length")]
-    let index = (share * sorted.len() as f64).ceil() as usize;
-    sorted[index.clamp(1, sorted.len()) - 1]
+    let rank = (share * sorted.len() as f64).ceil() as usize;
+    sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
-/// Seconds from `from` to `to`, negative if `to` is earlier.
+/// The seconds between two readings of a clock in nanoseconds. The result is negative if `to` is earlier than `from`.
 pub(crate) fn seconds(from: u64, to: u64) -> f64 {
     let size = from.abs_diff(to) as f64 / 1e9;
     if to >= from { size } else { -size }
+}
+
+/// As `seconds`, in milliseconds.
+pub(crate) fn milliseconds(from: u64, to: u64) -> f64 {
+    seconds(from, to) * 1e3
 }
 
 #[cfg(test)]
@@ -51,15 +67,15 @@ mod tests {
     #[test]
     fn percentiles_are_measured_values() {
         let values: Vec<f64> = (1..=10).rev().map(f64::from).collect();
-        let summary = Summary::of(&values);
-        let Summary { count, min, mean, p50, p90, p99, max } = summary;
-        assert_eq!((count, min, mean, p50, p90, p99, max), (10, 1.0, 5.5, 5.0, 9.0, 10.0, 10.0));
+
+        let expected = Summary { count: 10, min: 1.0, mean: 5.5, p50: 5.0, p90: 9.0, p99: 10.0, max: 10.0 };
+        assert_eq!(Summary::of(&values), expected);
     }
 
     #[test]
     fn summary_handles_single_value_and_no_values() {
-        let Summary { count, min, mean, p50, p90, p99, max } = Summary::of(&[-2.0]);
-        assert_eq!((count, min, mean, p50, p90, p99, max), (1, -2.0, -2.0, -2.0, -2.0, -2.0, -2.0));
+        let expected = Summary { count: 1, min: -2.0, mean: -2.0, p50: -2.0, p90: -2.0, p99: -2.0, max: -2.0 };
+        assert_eq!(Summary::of(&[-2.0]), expected);
         assert_eq!(Summary::of(&[]).count, 0);
     }
 

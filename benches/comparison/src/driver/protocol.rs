@@ -8,21 +8,21 @@
 //!
 //! # Commands
 //!
-//! Words are separated by one space. The driver starts each command at once, whether or not earlier ones are done. The
-//! list gives each command, and the event that the driver prints when it is done.
+//! Words are separated by one space. The driver starts each command immediately, whether or not earlier ones are done.
+//! The list gives each command, and the event that the driver prints when it is done.
 //!
 //! - `acquire KEY`: `acquired`, however long it takes: a follower is an acquisition that waits.
 //! - `try KEY`: `acquired` or `refused`, without waiting.
 //! - `release KEY`: `released`, in the client's default way.
 //! - `release KEY keep`: `released`, with the record kept; only sent to drivers that offer `keep`.
-//! - `hold PREFIX N`: `acquired` for each of `PREFIX0` … `PREFIX(N-1)`, at most 16 at once.
+//! - `hold PREFIX N`: `acquired` for each of `PREFIX0` … `PREFIX(N-1)`, at most 16 concurrently.
 //! - `follow KEY N`: `following`, when `N` additional clients with the same settings wait for `KEY`.
 //! - `work KEY C W MS N`: `turn` after each release: `W` workers on each of `C` clients hold `KEY` for `MS` ms, `N`
 //!   times.
 //! - `call KEY WAIT MS`: `turn` after the release, or `refused`: one caller waits up to `WAIT` ms, and holds `KEY` for
 //!   `MS` ms.
 //! - `status`: `status`.
-//! - `quit`, or the end of the input: the process ends at once and releases nothing.
+//! - `quit`, or the end of the input: the process ends immediately and releases nothing.
 //!
 //! # Events
 //!
@@ -58,17 +58,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 // A driver with a manifest of its own includes this file, and cannot depend on the rig.
 use super::{Settings, now};
 
-/// How many acquisitions of `hold` run at once.
+/// How many acquisitions of `hold` run concurrently.
 const CONCURRENT_ACQUISITIONS: usize = 16;
-/// A check that is later than this is reported as a pause. Nanoseconds.
-const PAUSE: u64 = 200_000_000;
+/// A check that is late by more than this time is reported as a pause.
+const PAUSE: Duration = Duration::from_millis(200);
 
+/// Ends the driver with an error message.
 pub(crate) fn fail(message: &str) -> ! {
     eprintln!("driver: {message}");
     std::process::exit(2)
@@ -80,23 +81,34 @@ pub(crate) struct ClientInfo<'a> {
     pub(crate) version: &'a str,
     /// Optional features: `keep`, `notifies`.
     pub(crate) offers: &'a [&'a str],
-    /// Validity and guard, for clients that promise when they report a loss.
-    pub(crate) promise: Option<(Duration, Duration)>,
+    pub(crate) promise: Option<Promise>,
+}
+
+/// A client's promise to report a loss `validity` after the send of the last acknowledged write, and at most `guard`
+/// later.
+#[derive(Clone, Copy)]
+pub(crate) struct Promise {
+    pub(crate) validity: Duration,
+    pub(crate) guard: Duration,
 }
 
 /// A lock client, as a driver uses it.
 pub(crate) trait Client: Sized + Send + Sync + 'static {
     type Held: Held;
+
     /// Creates an additional client with the same settings and another owner name.
     fn with_owner(&self, owner: String) -> impl Future<Output = Result<Self, String>> + Send;
+
     /// Waits until the lock is acquired.
     fn acquire(&self, key: &str) -> impl Future<Output = Result<Self::Held, String>> + Send;
-    /// Waits for at most `wait`, in the way that the client offers for that.
+
+    /// Waits for the lock for at most `wait`, with the client's own means of limiting a wait.
     fn acquire_within(
         &self,
         key: &str,
         wait: Duration,
     ) -> impl Future<Output = Result<Option<Self::Held>, String>> + Send;
+
     /// Tries once, without waiting.
     fn try_acquire(&self, key: &str) -> impl Future<Output = Result<Option<Self::Held>, String>> + Send;
 }
@@ -106,21 +118,35 @@ pub(crate) type Loss = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A lock or a leadership that was acquired.
 pub(crate) trait Held: Send + Sync + 'static {
-    /// The client's answer to the question whether it still holds the lock.
+    /// Whether the client says that it still holds the lock.
     fn holds(&self) -> bool;
-    /// The time to the end of the validity, if the client reports it.
+
+    /// The time to the end of the validity, if the client reports that time.
     fn remaining(&self) -> Option<Duration> {
         None
     }
-    /// `None` if the client does not report losses by itself.
+
+    /// The client's notification of a loss. `None` if the client does not report losses by itself.
     fn loss(&self) -> Option<Loss>;
+
+    /// Releases the lock. With `keep`, the client must keep the record.
     fn release(self, keep: bool) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-fn print(line: &Value) {
+fn print(event: &Value) {
     let mut out = std::io::stdout().lock();
-    // Fails when the harness has ended. The end of the input then ends this process.
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    // The write fails if the harness has ended. The end of the input then ends this process.
+    let _ = writeln!(out, "{event}").and_then(|()| out.flush());
+}
+
+fn print_ready(info: ClientInfo<'_>) {
+    let ClientInfo { name, version, offers, promise } = info;
+    let mut event = json!({ "event": "ready", "at": now(), "name": name, "version": version, "offers": offers });
+    if let Some(promise) = promise {
+        event["validity"] = nanos(promise.validity).into();
+        event["guard"] = nanos(promise.guard).into();
+    }
+    print(&event);
 }
 
 fn print_error(command: &str, text: &str) {
@@ -132,19 +158,23 @@ fn print_refused(key: &str, received: u64) {
 }
 
 fn print_lost(at: u64, key: &str, valid_until: Option<u64>) {
-    let mut line = json!({ "event": "lost", "at": at, "key": key });
+    let mut event = json!({ "event": "lost", "at": at, "key": key });
     if let Some(valid_until) = valid_until {
-        line["valid_until"] = valid_until.into();
+        event["valid_until"] = valid_until.into();
     }
-    print(&line);
+    print(&event);
 }
 
 fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
     word.parse().map_err(|_| format!("not a number: {word}"))
+}
+
+fn parse_millis(word: &str) -> Result<Duration, String> {
+    parse_number(word).map(Duration::from_millis)
 }
 
 /// What each worker of the command `work` does.
@@ -158,24 +188,29 @@ struct Work {
 impl Work {
     async fn run(self, client: Arc<impl Client>, worker: usize) -> Result<(), String> {
         for _ in 0..self.turns {
-            take_turn(client.acquire(&self.key).await?, self.hold, worker).await?;
+            let held = client.acquire(&self.key).await?;
+            take_turn(held, self.hold, worker).await?;
         }
         Ok(())
     }
 }
 
+/// Keeps an acquired lock for the time `hold`, releases the lock, and reports the turn.
 async fn take_turn(held: impl Held, hold: Duration, worker: usize) -> Result<(), String> {
     let from = now();
     tokio::time::sleep(hold).await;
     let until = now();
-    held.release(false).await?;
+
+    let keep_record = false;
+    held.release(keep_record).await?;
     print(&json!({ "event": "turn", "at": now(), "worker": worker, "from": from, "until": until }));
     Ok(())
 }
 
+/// An acquired lock, and what the driver has observed of that lock.
 struct Entry<H> {
     held: H,
-    /// Identifies this acquisition of the key.
+    /// The time of the acquisition, which distinguishes this entry from a later entry for the same key.
     acquired_at: u64,
     held_at_last_check: bool,
     /// The end of the validity at the last check that found the lock held.
@@ -183,80 +218,104 @@ struct Entry<H> {
     loss_reported: bool,
 }
 
+impl<H: Held> Entry<H> {
+    /// Asks the client whether it still holds the lock. Reports the check if the answer is new, or if the `pause` since
+    /// the last check was much longer than the `interval`.
+    fn check(&mut self, key: &str, pause: u64, interval: Duration) {
+        let at = now();
+        let holds = self.held.holds();
+        let remaining = self.held.remaining();
+        if let Some(remaining) = remaining.filter(|remaining| holds && !remaining.is_zero()) {
+            self.valid_until = Some(at.saturating_add(nanos(remaining)));
+        }
+
+        if holds != self.held_at_last_check || pause > nanos(interval + PAUSE) {
+            print(&json!({ "event": "check", "at": at, "key": key, "holds": holds, "pause": pause }));
+        }
+        self.held_at_last_check = holds;
+
+        // A check reports the loss only for a client that does not report losses by itself.
+        if !holds && !self.loss_reported && self.held.loss().is_none() {
+            self.report_loss_once(key, at);
+        }
+    }
+
+    fn report_loss_once(&mut self, key: &str, at: u64) {
+        if !self.loss_reported {
+            self.loss_reported = true;
+            print_lost(at, key, self.valid_until);
+        }
+    }
+}
+
 struct Driver<C: Client> {
     client: Arc<C>,
     owner: String,
-    held: Mutex<HashMap<String, Entry<C::Held>>>,
+    /// The acquired locks, by their keys.
+    entries: Mutex<HashMap<String, Entry<C::Held>>>,
 }
 
-/// Executes the commands from standard input until it ends.
+/// Executes the commands from standard input until the input ends.
 pub(crate) async fn serve<C: Client>(info: ClientInfo<'_>, settings: &Settings, client: C) {
-    let driver = Arc::new(Driver { client: Arc::new(client), owner: settings.owner.clone(), held: Mutex::default() });
-    let (checked, interval) = (Arc::clone(&driver), settings.check_interval);
-    let runtime = tokio::runtime::Handle::current();
-    std::thread::spawn(move || {
-        // Some clients spawn a task that releases the lock when it is dropped.
-        let _context = runtime.enter();
-        checked.check_held(interval);
-    });
-    let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
+    let owner = settings.owner.clone();
+    let driver = Arc::new(Driver { client: Arc::new(client), owner, entries: Mutex::default() });
+    driver.start_checks(settings.check_interval);
+    let mut commands = read_commands();
+    print_ready(info);
+
+    while let Some(command) = commands.recv().await {
+        let driver = Arc::clone(&driver);
+        tokio::spawn(async move {
+            if let Err(text) = driver.execute(&command).await {
+                print_error(&command, &text);
+            }
+        });
+    }
+}
+
+/// Starts a thread that reads the commands. At `quit` or at the end of the input, the thread ends the process.
+fn read_commands() -> mpsc::UnboundedReceiver<String> {
+    let (sender, commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             if line == "quit" || sender.send(line).is_err() {
                 break;
             }
         }
-        // Ends the process at once, so that no lock is released.
+        // `exit` runs no destructors, so no lock is released.
         std::process::exit(0);
     });
-    let ClientInfo { name, version, offers, promise } = info;
-    let mut ready = json!({ "event": "ready", "at": now(), "name": name, "version": version, "offers": offers });
-    if let Some((validity, guard)) = promise {
-        ready["validity"] = nanos(validity).into();
-        ready["guard"] = nanos(guard).into();
-    }
-    print(&ready);
-    while let Some(line) = commands.recv().await {
-        let driver = Arc::clone(&driver);
-        tokio::spawn(async move {
-            if let Err(text) = driver.execute(&line).await {
-                print_error(&line, &text);
-            }
-        });
-    }
+    commands
 }
 
 impl<C: Client> Driver<C> {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Entry<C::Held>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry<C::Held>>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn execute(self: &Arc<Self>, command: &str) -> Result<(), String> {
         let received = now();
-        match command.split(' ').collect::<Vec<_>>()[..] {
-            ["acquire", key] => self.acquired(key, received, self.client.acquire(key).await?),
+        let words: Vec<&str> = command.split(' ').collect();
+
+        match words[..] {
+            ["acquire", key] => self.track(key, received, self.client.acquire(key).await?),
             ["try", key] => match self.client.try_acquire(key).await? {
-                Some(held) => self.acquired(key, received, held),
+                Some(held) => self.track(key, received, held),
                 None => print_refused(key, received),
             },
-            ["call", key, wait, hold] => {
-                let (wait, hold) = (Duration::from_millis(number(wait)?), Duration::from_millis(number(hold)?));
-                match self.client.acquire_within(key, wait).await? {
-                    Some(held) => take_turn(held, hold, 0).await?,
-                    None => print_refused(key, received),
-                }
+            ["call", key, wait, hold] => self.call(key, parse_millis(wait)?, parse_millis(hold)?, received).await?,
+            ["release", key] | ["release", key, "keep"] => {
+                let keep_record = words.get(2) == Some(&"keep");
+                self.release(key, keep_record, received).await?;
             }
-            ["release", key] => self.release(key, received, false).await?,
-            ["release", key, "keep"] => self.release(key, received, true).await?,
-            ["hold", prefix, count] => self.hold(prefix, count, received).await?,
-            ["follow", key, count] => self.follow(key, count, received).await?,
-            ["work", key, clients, workers, millis, turns] => {
-                let work =
-                    Work { key: key.into(), hold: Duration::from_millis(number(millis)?), turns: number(turns)? };
-                self.work(&work, number(clients)?, number(workers)?).await?;
+            ["hold", prefix, count] => self.hold(prefix, parse_number(count)?, received).await?,
+            ["follow", key, count] => self.follow(key, parse_number(count)?, received).await?,
+            ["work", key, clients, workers, hold, turns] => {
+                let work = Work { key: key.into(), hold: parse_millis(hold)?, turns: parse_number(turns)? };
+                self.work(&work, parse_number(clients)?, parse_number(workers)?).await?;
             }
             ["status"] => {
-                let holds = self.lock().values().filter(|entry| entry.held.holds()).count();
+                let holds = self.entries().values().filter(|entry| entry.held.holds()).count();
                 print(&json!({ "event": "status", "at": now(), "holds": holds }));
             }
             _ => return Err("not a command".into()),
@@ -264,44 +323,54 @@ impl<C: Client> Driver<C> {
         Ok(())
     }
 
-    /// Stores what was acquired, and reports its loss if the client does so by itself.
-    fn acquired(self: &Arc<Self>, key: &str, received: u64, held: C::Held) {
+    /// Stores an acquired lock and reports the acquisition. Forwards the client's notification of a loss, if any.
+    fn track(self: &Arc<Self>, key: &str, received: u64, held: C::Held) {
         let acquired_at = now();
         let loss = held.loss();
         let entry = Entry { held, acquired_at, held_at_last_check: true, valid_until: None, loss_reported: false };
-        self.lock().insert(key.into(), entry);
+        self.entries().insert(key.into(), entry);
         print(&json!({ "event": "acquired", "at": acquired_at, "received": received, "key": key }));
-        let (driver, key) = (Arc::clone(self), key.to_owned());
-        if let Some(loss) = loss {
-            tokio::spawn(async move {
-                loss.await;
-                let at = now();
-                let mut entries = driver.lock();
-                let entry = entries.get_mut(&key).filter(|entry| entry.acquired_at == acquired_at);
-                if let Some(entry) = entry.filter(|entry| !entry.loss_reported) {
-                    entry.loss_reported = true;
-                    print_lost(at, &key, entry.valid_until);
-                }
-            });
-        }
+
+        let Some(loss) = loss else { return };
+        let driver = Arc::clone(self);
+        let key = key.to_owned();
+        tokio::spawn(async move {
+            loss.await;
+            let lost_at = now();
+            let mut entries = driver.entries();
+            if let Some(entry) = entries.get_mut(&key).filter(|entry| entry.acquired_at == acquired_at) {
+                entry.report_loss_once(&key, lost_at);
+            }
+        });
     }
 
-    async fn release(&self, key: &str, received: u64, keep: bool) -> Result<(), String> {
-        let entry = self.lock().remove(key).ok_or("not held")?;
-        entry.held.release(keep).await?;
+    async fn call(&self, key: &str, wait: Duration, hold: Duration, received: u64) -> Result<(), String> {
+        const WORKER: usize = 0;
+
+        match self.client.acquire_within(key, wait).await? {
+            Some(held) => take_turn(held, hold, WORKER).await?,
+            None => print_refused(key, received),
+        }
+        Ok(())
+    }
+
+    async fn release(&self, key: &str, keep_record: bool, received: u64) -> Result<(), String> {
+        let entry = self.entries().remove(key).ok_or("not held")?;
+        entry.held.release(keep_record).await?;
         print(&json!({ "event": "released", "at": now(), "received": received, "key": key }));
         Ok(())
     }
 
-    async fn hold(self: &Arc<Self>, prefix: &str, count: &str, received: u64) -> Result<(), String> {
-        let count: usize = number(count)?;
+    async fn hold(self: &Arc<Self>, prefix: &str, count: usize, received: u64) -> Result<(), String> {
         let permits = Arc::new(Semaphore::new(CONCURRENT_ACQUISITIONS));
         for number in 0..count {
             let permit = Arc::clone(&permits).acquire_owned().await.map_err(|error| error.to_string())?;
-            let (driver, key) = (Arc::clone(self), format!("{prefix}{number}"));
+            let driver = Arc::clone(self);
+            let key = format!("{prefix}{number}");
+
             tokio::spawn(async move {
                 match driver.client.acquire(&key).await {
-                    Ok(held) => driver.acquired(&key, received, held),
+                    Ok(held) => driver.track(&key, received, held),
                     Err(text) => print_error(&format!("acquire {key}"), &text),
                 }
                 drop(permit);
@@ -310,69 +379,78 @@ impl<C: Client> Driver<C> {
         Ok(())
     }
 
-    async fn follow(self: &Arc<Self>, key: &str, count: &str, received: u64) -> Result<(), String> {
-        let count: usize = number(count)?;
+    async fn follow(self: &Arc<Self>, key: &str, count: usize, received: u64) -> Result<(), String> {
         for number in 0..count {
-            let client = self.client.with_owner(format!("{}-{number}", self.owner)).await?;
-            let (driver, key) = (Arc::clone(self), key.to_owned());
+            let client = self.additional_client(number).await?;
+            let driver = Arc::clone(self);
+            let key = key.to_owned();
+
             tokio::spawn(async move {
                 match client.acquire(&key).await {
-                    Ok(held) => driver.acquired(&key, received, held),
+                    Ok(held) => driver.track(&key, received, held),
                     Err(text) => print_error(&format!("follow {key}"), &text),
                 }
             });
         }
+
         print(&json!({ "event": "following", "at": now(), "received": received, "key": key, "count": count }));
         Ok(())
     }
 
-    async fn work(&self, work: &Work, clients: usize, workers: usize) -> Result<(), String> {
-        let mut all = vec![Arc::clone(&self.client)];
-        for number in 1..clients {
-            all.push(Arc::new(self.client.with_owner(format!("{}-{number}", self.owner)).await?));
+    async fn work(&self, work: &Work, client_count: usize, workers_per_client: usize) -> Result<(), String> {
+        let mut clients = vec![Arc::clone(&self.client)];
+        for number in 1..client_count {
+            clients.push(Arc::new(self.additional_client(number).await?));
         }
-        let mut tasks = JoinSet::new();
-        for worker in 0..clients * workers {
-            tasks.spawn(work.clone().run(Arc::clone(&all[worker % clients]), worker));
+
+        let mut workers = JoinSet::new();
+        for worker in 0..client_count * workers_per_client {
+            let client = Arc::clone(&clients[worker % client_count]);
+            workers.spawn(work.clone().run(client, worker));
         }
-        while let Some(done) = tasks.join_next().await {
-            done.map_err(|error| error.to_string())??;
+
+        while let Some(outcome) = workers.join_next().await {
+            outcome.map_err(|error| error.to_string())??;
         }
         Ok(())
     }
 
-    /// Asks the client all the time whether it still holds its locks, as user code could. Reports a check if its
-    /// answer is new or if it follows a pause.
-    fn check_held(&self, interval: Duration) {
-        let mut last = now();
-        loop {
-            let at = now();
-            let pause = at - last;
-            last = at;
-            let mut lost = Vec::new();
-            let mut entries = self.lock();
-            for (key, entry) in entries.iter_mut() {
-                let from = now();
-                let (holds, remaining) = (entry.held.holds(), entry.held.remaining());
-                if let Some(remaining) = remaining.filter(|remaining| holds && !remaining.is_zero()) {
-                    entry.valid_until = Some(from.saturating_add(nanos(remaining)));
-                }
-                if holds != entry.held_at_last_check || pause > nanos(interval) + PAUSE {
-                    print(&json!({ "event": "check", "at": from, "key": key, "holds": holds, "pause": pause }));
-                }
-                entry.held_at_last_check = holds;
-                if !holds && !entry.loss_reported && entry.held.loss().is_none() {
-                    entry.loss_reported = true;
-                    print_lost(from, key, entry.valid_until);
-                }
-                if !holds && entry.loss_reported {
-                    lost.push(key.clone());
-                }
+    async fn additional_client(&self, number: usize) -> Result<C, String> {
+        self.client.with_owner(format!("{}-{number}", self.owner)).await
+    }
+
+    /// Starts a thread that checks all locks again and again, as user code could.
+    fn start_checks(self: &Arc<Self>, interval: Duration) {
+        let driver = Arc::clone(self);
+        let runtime = tokio::runtime::Handle::current();
+
+        std::thread::spawn(move || {
+            // The thread drops lost locks, and some clients then spawn a task that releases the lock.
+            let _context = runtime.enter();
+            let mut last_check = now();
+            loop {
+                let at = now();
+                driver.check_all(at - last_check, interval);
+                last_check = at;
+                std::thread::sleep(interval);
             }
-            let dropped: Vec<_> = lost.iter().map(|key| entries.remove(key)).collect();
-            drop(entries);
-            drop(dropped);
-            std::thread::sleep(interval);
+        });
+    }
+
+    /// Checks each lock once, and forgets the lost locks whose loss has been reported.
+    fn check_all(&self, pause: u64, interval: Duration) {
+        let mut entries = self.entries();
+        let mut lost_keys = Vec::new();
+        for (key, entry) in entries.iter_mut() {
+            entry.check(key, pause, interval);
+            if !entry.held_at_last_check && entry.loss_reported {
+                lost_keys.push(key.clone());
+            }
         }
+
+        // The drop of a lock runs the client's code, which must not run under the driver's mutex.
+        let lost_entries: Vec<_> = lost_keys.iter().map(|key| entries.remove(key)).collect();
+        drop(entries);
+        drop(lost_entries);
     }
 }

@@ -3,106 +3,123 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context;
 use dynamo_elector_rig::peer::{JAVA_BUILD, java_jar};
 
+use crate::network::Table;
 use crate::scenario::Scenario::{
     self, Contention, Cost, Crowds, Cut, Dead, Growth, Holds, Ladder, Loops, Loss, Many, Overload, Slow,
 };
 
-/// Which default of its client the driver replaces.
+/// The table of all clients but dynamodb-lease.
+pub(crate) const LOCKS: Table = Table { name: "locks", expiry_attribute: None };
+/// The table of dynamodb-lease, which requires a time to live.
+pub(crate) const LEASES: Table = Table { name: "leases", expiry_attribute: Some("lease_expiry") };
+
+/// The default of its client that a driver replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tuning {
+    /// The driver replaces no default.
     Default,
-    /// Each attempt of the SDK is limited to a tenth of the lease, after which this crate sends another one.
+    /// Each attempt of the SDK is limited to a tenth of the lease, the time after which this crate sends another attempt.
     Timeouts,
-    /// A waiter asks with this period.
+    /// A waiting client reads the record with this period.
     Poll(Duration),
 }
 
+/// A lock client with its settings. Each kind has a column in the report.
 #[derive(Debug, Clone)]
 pub(crate) struct Kind {
     pub(crate) name: String,
+    /// The driver's program and its arguments.
     pub(crate) command: Vec<String>,
     pub(crate) table: String,
     pub(crate) tuning: Tuning,
-    /// Whether it is this crate, which is measured more often.
-    own: bool,
-    /// The scenarios that it runs. If empty, it runs all.
+    /// Whether the client is this crate, for which some scenarios have more repetitions.
+    pub(crate) is_this_crate: bool,
+    /// The scenarios that the client runs. An empty list stands for all scenarios.
     only: &'static [Scenario],
-    /// Scenarios that it does not run, because another client covers them.
+    /// The scenarios that the client skips, because another kind covers them.
     without: &'static [Scenario],
-    /// The driver's file, and how to build it.
-    build: Option<(PathBuf, &'static str)>,
+    /// `None` if the driver needs no build of its own.
+    build: Option<Build>,
 }
 
-/// A table with the partition key `key`.
-pub(crate) const LOCKS: &str = "locks";
-/// As `LOCKS`, with a time to live on `lease_expiry`, which dynamodb-lease requires.
-pub(crate) const LEASES: &str = "leases";
+/// A driver that the user builds before a run.
+#[derive(Debug, Clone)]
+struct Build {
+    file: PathBuf,
+    instructions: &'static str,
+}
 
-/// The Cargo profile of this program, which is the name of its folder.
+/// The Cargo profile of this program, which is the name of the program's folder.
 pub(crate) fn profile() -> anyhow::Result<String> {
-    let own = std::env::current_exe()?;
-    Ok(own.parent().and_then(Path::file_name).unwrap_or_default().display().to_string())
+    let program = std::env::current_exe()?;
+    Ok(program.parent().and_then(Path::file_name).unwrap_or_default().display().to_string())
 }
 
 impl Kind {
+    /// This crate's two layers, the other clients, and the client that `BENCH_PEER` (`name=command`) adds.
+    pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
+        // Workers take turns only at locks. Both layers share the keeper, so one layer is enough to show the keeper's
+        // processor time.
+        let elector = Self {
+            without: &[Loops, Crowds, Contention, Overload, Holds, Many, Ladder],
+            ..Self::this_crate("elector")?
+        };
+        let lock = Self { without: &[Growth], ..Self::this_crate("lock")? };
+        // With this period, a waiter acquires the lock as soon after a long hold as the other clients do by default.
+        let refreshing_lock = lock.tuned("refresh_every", Tuning::Poll(Duration::from_millis(800)), &[Holds]);
+
+        let mut kinds = vec![elector, lock, refreshing_lock];
+        kinds.extend(Self::java_client().variants());
+        kinds.extend(Self::dynamodb_lease()?.variants());
+
+        if let Ok(text) = std::env::var("BENCH_PEER") {
+            let (name, command) = text.split_once('=').context("BENCH_PEER is name=command")?;
+            kinds.push(Self::new(name, command.split_whitespace().map(str::to_owned).collect()));
+        }
+        Ok(kinds)
+    }
+
     fn new(name: &str, command: Vec<String>) -> Self {
         Self {
             name: name.into(),
             command,
-            table: LOCKS.into(),
+            table: LOCKS.name.into(),
             tuning: Tuning::Default,
-            own: false,
+            is_this_crate: false,
             only: &[],
             without: &[],
             build: None,
         }
     }
 
-    /// This crate's two layers, the other clients, and the one that `BENCH_PEER` (`name=command`) adds.
-    pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
-        let own = std::env::current_exe()?.display().to_string();
-        let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers");
-        let this = |layer: &str, without| Self {
-            own: true,
-            without,
-            ..Self::new(layer, vec![own.clone(), "driver".into(), layer.into()])
-        };
-        // Only locks are taken in turns. Both layers share the keeper, so one of them shows its processor time.
-        let (elector, lock) = (
-            this("elector", &[Loops, Crowds, Contention, Overload, Holds, Many, Ladder][..]),
-            this("lock", &[Growth][..]),
-        );
-        let jar = java_jar();
-        let java = Self {
-            build: Some((jar.clone(), JAVA_BUILD)),
-            ..Self::new(
-                "dynamodb-lock-client",
-                vec!["java".into(), "-jar".into(), jar.display().to_string(), "comparison".into()],
-            )
-        };
-        // With the same profile as this program.
-        let driver = peers.join("dynamodb-lease/target").join(profile()?).join("comparison-peer-dynamodb-lease");
-        let lease = Self {
-            table: LEASES.into(),
-            build: Some((
-                driver.clone(),
-                "cargo build in benches/comparison/peers/dynamodb-lease, with the profile of this program",
-            )),
-            ..Self::new("dynamodb-lease", vec![driver.display().to_string()])
-        };
-        // As soon after a long hold as the other clients are with their defaults.
-        let refreshing = lock.tuned("refresh_every", Tuning::Poll(Duration::from_millis(800)), &[Holds]);
-        let mut all = [&[elector, lock, refreshing][..], &java.variants(), &lease.variants()].concat();
-        if let Ok(text) = std::env::var("BENCH_PEER") {
-            let (name, command) = text.split_once('=').ok_or_else(|| anyhow::anyhow!("BENCH_PEER is name=command"))?;
-            all.push(Self::new(name, command.split_whitespace().map(str::to_owned).collect()));
-        }
-        Ok(all)
+    fn this_crate(layer: &str) -> anyhow::Result<Self> {
+        let program = std::env::current_exe()?.display().to_string();
+        let command = vec![program, "driver".into(), layer.into()];
+        Ok(Self { is_this_crate: true, ..Self::new(layer, command) })
     }
 
-    /// The client with its defaults, and with other settings in the scenarios where they matter.
+    fn java_client() -> Self {
+        let jar = java_jar();
+        let command = vec!["java".into(), "-jar".into(), jar.display().to_string(), "comparison".into()];
+        let build = Build { file: jar, instructions: JAVA_BUILD };
+        Self { build: Some(build), ..Self::new("dynamodb-lock-client", command) }
+    }
+
+    /// The crate dynamodb-lease, whose driver is built with the same Cargo profile as this program.
+    fn dynamodb_lease() -> anyhow::Result<Self> {
+        let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/dynamodb-lease/target");
+        let driver = target.join(profile()?).join("comparison-peer-dynamodb-lease");
+        let command = vec![driver.display().to_string()];
+
+        let instructions = "cargo build in benches/comparison/peers/dynamodb-lease, with the profile of this program";
+        let build = Build { file: driver, instructions };
+        Ok(Self { table: LEASES.name.into(), build: Some(build), ..Self::new("dynamodb-lease", command) })
+    }
+
+    /// The client with its defaults, and with other settings in the scenarios where those settings matter.
     fn variants(self) -> [Self; 3] {
         let timeouts = self.tuned("timeouts", Tuning::Timeouts, &[Loss, Slow, Dead, Cut]);
         let short_poll =
@@ -110,26 +127,20 @@ impl Kind {
         [self, timeouts, short_poll]
     }
 
-    fn tuned(&self, name: &str, tuning: Tuning, only: &'static [Scenario]) -> Self {
-        Self { name: format!("{} + {name}", self.name), tuning, only, ..self.clone() }
+    fn tuned(&self, suffix: &str, tuning: Tuning, only: &'static [Scenario]) -> Self {
+        Self { name: format!("{} + {suffix}", self.name), tuning, only, ..self.clone() }
     }
 
-    /// Whether it is another client with its defaults.
-    pub(crate) fn is_plain_peer(&self) -> bool {
-        !self.own && self.tuning == Tuning::Default
+    pub(crate) fn is_other_client_with_defaults(&self) -> bool {
+        !self.is_this_crate && self.tuning == Tuning::Default
     }
 
     pub(crate) fn runs(&self, scenario: Scenario) -> bool {
         (self.only.is_empty() || self.only.contains(&scenario)) && !self.without.contains(&scenario)
     }
 
-    /// Selects the number of repetitions for this crate, or for another client.
-    pub(crate) fn repetitions<T>(&self, own: T, other: T) -> T {
-        if self.own { own } else { other }
-    }
-
-    /// How to build the driver, if it is not built.
+    /// The instructions for building the driver, if the driver's file is missing.
     pub(crate) fn missing_build(&self) -> Option<&'static str> {
-        self.build.as_ref().filter(|(path, _)| !path.exists()).map(|(_, command)| *command)
+        self.build.as_ref().filter(|build| !build.file.exists()).map(|build| build.instructions)
     }
 }

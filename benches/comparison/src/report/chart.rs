@@ -7,6 +7,11 @@ use plotters::prelude::*;
 
 use crate::statistics::sorted;
 
+const SIZE_IN_PIXELS: (u32, u32) = (900, 480);
+const TITLE_FONT: (&str, i32) = ("sans-serif", 20);
+const LABEL_FONT: (&str, i32) = ("sans-serif", 14);
+
+/// The colours of the clients, in the order of their curves.
 pub(super) const COLOURS: [RGBColor; 6] = [
     RGBColor(31, 96, 168),
     RGBColor(46, 139, 87),
@@ -27,8 +32,10 @@ impl Curve {
         Self { name: name.into(), values: sorted(values) }
     }
 
+    /// The corners of the curve as `(value, share)`, on an axis from `begin` to `end`.
     fn steps(&self, begin: f64, end: f64) -> Vec<(f64, f64)> {
         let share = |count: usize| count as f64 / self.values.len() as f64;
+
         let mut steps = vec![(begin, 0.0)];
         for (index, value) in self.values.iter().enumerate() {
             steps.extend([(*value, share(index)), (*value, share(index + 1))]);
@@ -38,7 +45,7 @@ impl Curve {
     }
 }
 
-/// Writes no file if there are no curves.
+/// Draws the curves into an SVG file. Writes no file if there are no curves.
 pub(crate) fn draw(path: &Path, title: &str, unit: &str, curves: &[Curve]) -> anyhow::Result<()> {
     if curves.is_empty() {
         return Ok(());
@@ -47,20 +54,28 @@ pub(crate) fn draw(path: &Path, title: &str, unit: &str, curves: &[Curve]) -> an
 }
 
 fn draw_chart(path: &Path, title: &str, unit: &str, curves: &[Curve]) -> Result<(), Box<dyn std::error::Error>> {
-    let root = SVGBackend::new(path, (900, 480)).into_drawing_area();
+    let root = SVGBackend::new(path, SIZE_IN_PIXELS).into_drawing_area();
     root.fill(&WHITE)?;
+
     let values = || curves.iter().flat_map(|curve| curve.values.iter().copied());
+    let begin = values().fold(0.0, f64::min);
     // The axis extends beyond the largest value, so that the legend covers no curve.
-    let (begin, end) = (values().fold(0.0, f64::min), values().fold(0.0, f64::max) * 1.4);
+    let end = values().fold(0.0, f64::max) * 1.4;
     let mut chart = ChartBuilder::on(&root)
-        .caption(title, ("sans-serif", 20))
+        .caption(title, TITLE_FONT)
         .margin(12)
         .x_label_area_size(44)
         .y_label_area_size(56)
         .build_cartesian_2d(begin..end, 0.0..1.05)?;
-    let mut mesh = chart.configure_mesh();
-    mesh.x_desc(unit).y_desc("cumulative share").label_style(("sans-serif", 14)).axis_desc_style(("sans-serif", 14));
-    mesh.light_line_style(WHITE).draw()?;
+    chart
+        .configure_mesh()
+        .x_desc(unit)
+        .y_desc("cumulative share")
+        .label_style(LABEL_FONT)
+        .axis_desc_style(LABEL_FONT)
+        .light_line_style(WHITE)
+        .draw()?;
+
     for (curve, colour) in curves.iter().zip(COLOURS.iter().cycle()) {
         let line = colour.stroke_width(2);
         chart
@@ -68,9 +83,14 @@ fn draw_chart(path: &Path, title: &str, unit: &str, curves: &[Curve]) -> Result<
             .label(&curve.name)
             .legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], line));
     }
-    let mut labels = chart.configure_series_labels();
-    labels.position(SeriesLabelPosition::LowerRight).label_font(("sans-serif", 14));
-    labels.background_style(WHITE).border_style(BLACK).draw()?;
+
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::LowerRight)
+        .label_font(LABEL_FONT)
+        .background_style(WHITE)
+        .border_style(BLACK)
+        .draw()?;
     root.present()?;
     Ok(())
 }
@@ -89,8 +109,13 @@ mod tests {
     fn chart_labels_every_client() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("chart.svg");
-        draw(&path, "title", "seconds", &[Curve::of("one", &[1.0]), Curve::of("other", &[-0.5, 2.0])]).unwrap();
-        let text = std::fs::read_to_string(&path).unwrap();
-        assert!(["title", "seconds", "one", "other"].iter().all(|word| text.contains(word)));
+        let curves = [Curve::of("first client", &[1.0]), Curve::of("second client", &[-0.5, 2.0])];
+
+        draw(&path, "title", "seconds", &curves).unwrap();
+
+        let svg = std::fs::read_to_string(&path).unwrap();
+        for label in ["title", "seconds", "first client", "second client"] {
+            assert!(svg.contains(label), "the chart lacks {label:?}");
+        }
     }
 }

@@ -1,15 +1,18 @@
 //! The main figures of each scenario, with one column for each client.
 
-use std::iter::once;
-
 use crate::results::Client;
-use crate::scenario::{contention::Once, cut, many::Round};
+use crate::scenario::contention::{Once, Workers};
+use crate::scenario::cut;
+use crate::scenario::many::Round;
+use crate::statistics::SECONDS_PER_HOUR;
 
-/// A client's figure, if its scenario has run.
+/// Formats one figure of a client. Returns `None` if the client has not run the figure's scenario.
 type Figure = fn(&Client) -> Option<String>;
 
+/// The label and the figure of each row.
 type Rows = &'static [(&'static str, Figure)];
 
+/// The title and the rows of each table.
 const TABLES: [(&str, Rows); 6] = [
     ("contention", CONTENTION),
     ("loops: fewest, mean, most turns; lock in use; price of a turn", LOOPS),
@@ -20,41 +23,45 @@ const TABLES: [(&str, Rows); 6] = [
 ];
 
 const CONTENTION: Rows = &[
-    ("eight processes: seconds until all are done", |client| Some(format!("{:.2}", eight(client)?.seconds.mean))),
-    ("… % of that time with the lock in use", |client| Some(format!("{:.0}", eight(client)?.in_use_percent))),
+    ("eight processes: seconds until all are done", |client| {
+        Some(format!("{:.2}", eight_processes(client)?.seconds.mean))
+    }),
+    ("… % of that time with the lock in use", |client| {
+        Some(format!("{:.0}", eight_processes(client)?.in_use_percent))
+    }),
     ("… that share without network delay", |client| {
         Some(format!("{:.0}", client.contention.as_ref()?.eight_processes_nearby.in_use_percent))
     }),
-    ("… price of all requests, µ$", |client| Some(format!("{:.1}", eight(client)?.microdollars.mean))),
+    ("… price of all requests, µ$", |client| Some(format!("{:.1}", eight_processes(client)?.microdollars.mean))),
     ("eight tasks of one client: seconds until all are done", |client| {
-        Some(format!("{:.2}", one(client)?.seconds.mean))
+        Some(format!("{:.2}", one_client(client)?.seconds.mean))
     }),
-    ("… % of that time with the lock in use", |client| Some(format!("{:.0}", one(client)?.in_use_percent))),
+    ("… % of that time with the lock in use", |client| Some(format!("{:.0}", one_client(client)?.in_use_percent))),
     ("… that share without network delay", |client| {
         Some(format!("{:.0}", client.contention.as_ref()?.one_client_nearby.in_use_percent))
     }),
-    ("… price of all requests, µ$", |client| Some(format!("{:.1}", one(client)?.microdollars.mean))),
+    ("… price of all requests, µ$", |client| Some(format!("{:.1}", one_client(client)?.microdollars.mean))),
     ("one waiter, from its 10th to its 70th second: read / write units an hour", |client| {
         let cost = client.cost.as_ref()?;
-        let hours = cost.follower_seconds / 3_600.0;
+        let hours = cost.follower_seconds / SECONDS_PER_HOUR;
         Some(format!("{:.0} / {:.0}", cost.follower.read_units / hours, cost.follower.write_units / hours))
     }),
 ];
 
 const LOOPS: Rows = &[
-    ("8 workers, 1 client", |client| in_a_loop(client, 8, 1)),
-    ("8 workers, 8 clients", |client| in_a_loop(client, 8, 8)),
-    ("80 workers, 8 clients", |client| in_a_loop(client, 80, 8)),
-    ("80 workers, 80 clients", |client| in_a_loop(client, 80, 80)),
+    ("8 workers, 1 client", |client| in_a_loop(client, Workers { clients: 1, per_client: 8 })),
+    ("8 workers, 8 clients", |client| in_a_loop(client, Workers { clients: 8, per_client: 1 })),
+    ("80 workers, 8 clients", |client| in_a_loop(client, Workers { clients: 8, per_client: 10 })),
+    ("80 workers, 80 clients", |client| in_a_loop(client, Workers { clients: 80, per_client: 1 })),
 ];
 
 const OVERLOAD: Rows = &[
-    ("1 client, half the capacity", |client| under_load(client, 1, 0.5)),
-    ("… twice the capacity", |client| under_load(client, 1, 2.0)),
-    ("… ten times the capacity", |client| under_load(client, 1, 10.0)),
-    ("3 clients, half the capacity", |client| under_load(client, 3, 0.5)),
-    ("… twice the capacity", |client| under_load(client, 3, 2.0)),
-    ("… ten times the capacity", |client| under_load(client, 3, 10.0)),
+    ("1 client, half the capacity", |client| under_load(client, Offered { clients: 1, times_capacity: 0.5 })),
+    ("… twice the capacity", |client| under_load(client, Offered { clients: 1, times_capacity: 2.0 })),
+    ("… ten times the capacity", |client| under_load(client, Offered { clients: 1, times_capacity: 10.0 })),
+    ("3 clients, half the capacity", |client| under_load(client, Offered { clients: 3, times_capacity: 0.5 })),
+    ("… twice the capacity", |client| under_load(client, Offered { clients: 3, times_capacity: 2.0 })),
+    ("… ten times the capacity", |client| under_load(client, Offered { clients: 3, times_capacity: 10.0 })),
 ];
 
 const WAITING: Rows = &[
@@ -101,16 +108,14 @@ const FAULTS: Rows = &[
 ];
 
 const MANY: Rows = &[
-    ("1,000 locks: lost", |client| held(client, 1_000).map(|round| (round.lost + round.expired_unnoticed).to_string())),
-    ("… acquired in, s", |client| Some(format!("{:.1}", held(client, 1_000)?.acquired_in_seconds))),
-    ("… % of one CPU", |client| Some(format!("{:.1}", held(client, 1_000)?.cpu_percent))),
-    ("… KiB a lock / MiB in all", |client| held(client, 1_000).map(memory)),
-    ("10,000 locks: lost", |client| {
-        held(client, 10_000).map(|round| (round.lost + round.expired_unnoticed).to_string())
-    }),
-    ("… acquired in, s", |client| Some(format!("{:.1}", held(client, 10_000)?.acquired_in_seconds))),
-    ("… % of one CPU", |client| Some(format!("{:.1}", held(client, 10_000)?.cpu_percent))),
-    ("… KiB a lock / MiB in all", |client| held(client, 10_000).map(memory)),
+    ("1,000 locks: lost", |client| round_with(client, 1_000).map(lost_locks)),
+    ("… acquired in, s", |client| Some(format!("{:.1}", round_with(client, 1_000)?.acquired_in_seconds))),
+    ("… % of one CPU", |client| Some(format!("{:.1}", round_with(client, 1_000)?.cpu_percent))),
+    ("… KiB a lock / MiB in all", |client| round_with(client, 1_000).map(memory)),
+    ("10,000 locks: lost", |client| round_with(client, 10_000).map(lost_locks)),
+    ("… acquired in, s", |client| Some(format!("{:.1}", round_with(client, 10_000)?.acquired_in_seconds))),
+    ("… % of one CPU", |client| Some(format!("{:.1}", round_with(client, 10_000)?.cpu_percent))),
+    ("… KiB a lock / MiB in all", |client| round_with(client, 10_000).map(memory)),
     ("most locks on schedule", |client| {
         let steps = &client.ladder.as_ref()?.steps;
         match steps.iter().rfind(|step| step.round.keeps_up()) {
@@ -128,50 +133,77 @@ fn overlaps(cut: &cut::Measurement) -> String {
     format!("{} of {}", cut.overlaps, cut.locks)
 }
 
-fn eight(client: &Client) -> Option<&Once> {
+fn eight_processes(client: &Client) -> Option<&Once> {
     Some(&client.contention.as_ref()?.eight_processes)
 }
 
-fn one(client: &Client) -> Option<&Once> {
+fn one_client(client: &Client) -> Option<&Once> {
     Some(&client.contention.as_ref()?.one_client)
 }
 
-fn in_a_loop(client: &Client, workers: usize, clients: usize) -> Option<String> {
-    let mut all = client.loops.iter().chain(&client.crowds).flatten();
-    let found = all.find(|it| (it.workers, it.clients) == (workers, clients))?;
-    let (turns, in_use, price) = (found.turns, found.in_use_percent, found.microdollars_per_turn);
+fn in_a_loop(client: &Client, workers: Workers) -> Option<String> {
+    let mut loops = client.loops.iter().chain(&client.crowds).flatten();
+    let found = loops.find(|found| found.workers == workers.total() && found.clients == workers.clients)?;
+
+    let turns = found.turns;
+    let in_use = found.in_use_percent;
+    let price = found.microdollars_per_turn;
     Some(format!("{}, {:.0}, {}; {in_use:.0} %; {price:.1} µ$", turns.min, turns.mean, turns.max))
 }
 
-fn under_load(client: &Client, clients: usize, times_capacity: f64) -> Option<String> {
-    let found =
-        client.overload.as_ref()?.iter().find(|it| (it.clients, it.times_capacity) == (clients, times_capacity))?;
-    let price = found.microdollars_per_turn.map(|price| format!("; {price:.1} µ$")).unwrap_or_default();
-    Some(format!("{}{price}", found.served))
+/// Identifies one load of the scenario `overload`.
+struct Offered {
+    clients: usize,
+    times_capacity: f64,
 }
 
-fn held(client: &Client, locks: usize) -> Option<&Round> {
+fn under_load(client: &Client, offered: Offered) -> Option<String> {
+    let mut loads = client.overload.as_ref()?.iter();
+    let load = loads.find(|load| load.clients == offered.clients && load.times_capacity == offered.times_capacity)?;
+
+    let price = load.microdollars_per_turn.map(|price| format!("; {price:.1} µ$")).unwrap_or_default();
+    Some(format!("{}{price}", load.served))
+}
+
+fn round_with(client: &Client, locks: usize) -> Option<&Round> {
     client.many.as_ref()?.rounds.iter().find(|round| round.locks == locks)
+}
+
+fn lost_locks(round: &Round) -> String {
+    round.lost_or_expired().to_string()
 }
 
 fn memory(round: &Round) -> String {
     format!("{:.1} / {:.0}", round.resident_kib_per_lock, round.resident_mib)
 }
 
+/// All tables that have a figure, each after a blank line.
 pub(super) fn all(clients: &[Client]) -> String {
-    TABLES.iter().filter_map(|(title, rows)| Some(format!("\n{}", table(title, rows, clients)?))).collect()
+    let tables = TABLES.iter().filter_map(|(title, rows)| table(title, rows, clients));
+    tables.map(|table| format!("\n{table}")).collect()
 }
 
-/// Leaves out rows and columns without a figure.
+/// One table, without the rows and columns that have no figure. `None` if no client has a figure.
 fn table(title: &str, rows: Rows, clients: &[Client]) -> Option<String> {
-    let clients: Vec<_> =
-        clients.iter().filter(|client| rows.iter().any(|(_, figure)| figure(client).is_some())).collect();
-    let head: Vec<&str> = once(title).chain(clients.iter().map(|client| client.name.as_str())).collect();
-    let measured = rows.iter().filter(|(_, figure)| clients.iter().any(|client| figure(client).is_some()));
-    let rows = measured.map(|(name, figure)| {
-        once((*name).to_owned()).chain(clients.iter().map(|client| figure(client).unwrap_or_default())).collect()
-    });
-    (!clients.is_empty()).then(|| grid(&head, &rows.collect::<Vec<_>>()))
+    let has_figure = |client: &&Client| rows.iter().any(|(_, figure)| figure(client).is_some());
+    let clients: Vec<&Client> = clients.iter().filter(has_figure).collect();
+    if clients.is_empty() {
+        return None;
+    }
+
+    let mut head = vec![title];
+    head.extend(clients.iter().map(|client| client.name.as_str()));
+
+    let mut body = Vec::new();
+    for (label, figure) in rows {
+        let figures: Vec<Option<String>> = clients.iter().map(|client| figure(client)).collect();
+        if figures.iter().any(Option::is_some) {
+            let mut cells = vec![(*label).to_owned()];
+            cells.extend(figures.into_iter().map(Option::unwrap_or_default));
+            body.push(cells);
+        }
+    }
+    Some(grid(&head, &body))
 }
 
 /// A Markdown table. Each row has as many cells as the head.

@@ -1,11 +1,15 @@
-//! The times for which a client claimed to hold a lock, and whether its lease was valid then.
+//! The times for which a client claimed to hold a lock, and whether the lock's lease was valid during those times.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::time::Duration;
 
 use dynamo_elector_rig::server::Call;
 
 use crate::peer::{Event, LeaseSettings};
+
+/// The delay that a driver is allowed, because a busy host wakes threads late.
+const SLACK: Duration = Duration::from_millis(100);
 
 /// The time from an acquisition until the client reported the loss, clipped to the window of the measurement.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,64 +19,96 @@ pub(crate) struct Claim {
     pub(crate) until: u64,
 }
 
-/// Returns all claims between `start` and `end`, and how many of them ended with a loss in this window.
-pub(crate) fn claims(events: &[Event], start: u64, end: u64) -> (Vec<Claim>, usize) {
-    let mut acquired: HashMap<&str, u64> = HashMap::new();
-    let (mut claims, mut lost) = (Vec::new(), 0);
-    let mut add = |key: &str, from: u64, until: u64| {
-        let (from, until) = (from.clamp(start, end), until.clamp(start, end));
-        if from < until {
-            claims.push(Claim { key: key.into(), from, until });
-        }
-    };
-    for event in events {
-        match event {
-            Event::Acquired { at, key } => drop(acquired.insert(key, *at)),
-            Event::Lost { at, key, .. } => {
-                if let Some(from) = acquired.remove(key.as_str()) {
-                    add(key, from, *at);
-                    lost += usize::from((start..end).contains(at));
-                }
-            }
-            _ => {}
-        }
-    }
-    for (key, from) in acquired {
-        add(key, from, end);
-    }
-    (claims, lost)
+/// The claims of one client within a window.
+#[derive(Debug, Default)]
+pub(crate) struct Claims {
+    pub(crate) all: Vec<Claim>,
+    /// How many claims ended with a loss within the window.
+    pub(crate) lost: usize,
 }
 
-/// Allowed delay of the driver, because a busy host wakes threads late.
-const SLACK: Duration = Duration::from_millis(100);
+/// The claims that continued after the lease had expired at the store, when another client could have acquired the lock.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Expired {
+    /// How many locks had such a claim.
+    pub(crate) locks: usize,
+    /// The claimed time after the expiries, summed over all locks.
+    pub(crate) seconds: f64,
+}
 
-/// Finds claims that continued after the lease had expired at the store, so that another client could have acquired the
-/// lock. Returns the number of such locks, and the seconds for which that was so, summed over all locks.
-///
-/// The driver may notice a loss up to two checks late. This delay does not count.
-pub(crate) fn expired_claims(claims: &[Claim], calls: &[Call], settings: LeaseSettings) -> (usize, f64) {
-    let mut writes: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for call in calls.iter().filter(|call| call.applied) {
-        writes.entry(&call.key).or_default().extend(call.served);
+impl Claims {
+    pub(crate) fn within(window: Range<u64>, events: &[Event]) -> Self {
+        let mut claims = Self::default();
+        let mut held_since: HashMap<&str, u64> = HashMap::new();
+
+        for event in events {
+            match event {
+                Event::Acquired { at, key } => {
+                    held_since.insert(key, *at);
+                }
+                Event::Lost { at, key, .. } => {
+                    let Some(from) = held_since.remove(key.as_str()) else { continue };
+                    claims.add_clipped(key, from..*at, &window);
+                    if window.contains(at) {
+                        claims.lost += 1;
+                    }
+                }
+                _ => {}
+            }
+        }
+
+        for (key, from) in held_since {
+            claims.add_clipped(key, from..window.end, &window);
+        }
+        claims
     }
-    let allowed = settings.lease + settings.check_interval * 2 + SLACK;
-    let allowed = u64::try_from(allowed.as_nanos()).unwrap_or(u64::MAX);
-    let mut expired_nanos: BTreeMap<&str, u64> = BTreeMap::new();
-    for claim in claims {
-        let times = writes.get_mut(claim.key.as_str()).map(|times| {
-            times.sort_unstable();
-            &*times
-        });
-        let times = times.map_or(&[][..], Vec::as_slice);
-        for (index, at) in times.iter().enumerate() {
-            let expired = at.saturating_add(allowed);
-            let renewed = times.get(index + 1).copied().unwrap_or(u64::MAX);
-            *expired_nanos.entry(&claim.key).or_default() +=
-                renewed.min(claim.until).saturating_sub(expired.max(claim.from));
+
+    fn add_clipped(&mut self, key: &str, held: Range<u64>, window: &Range<u64>) {
+        let from = held.start.clamp(window.start, window.end);
+        let until = held.end.clamp(window.start, window.end);
+        if from < until {
+            self.all.push(Claim { key: key.into(), from, until });
         }
     }
-    let expired_nanos: Vec<u64> = expired_nanos.into_values().filter(|nanos| *nanos > 0).collect();
-    (expired_nanos.len(), expired_nanos.iter().sum::<u64>() as f64 / 1e9)
+}
+
+impl Expired {
+    /// Compares the claims with the writes that the store applied. The driver may notice a loss up to two checks late,
+    /// and that delay does not count.
+    pub(crate) fn among(claims: &[Claim], calls: &[Call], settings: LeaseSettings) -> Self {
+        let allowed = settings.lease + settings.check_interval * 2 + SLACK;
+        let allowed_nanos = u64::try_from(allowed.as_nanos()).unwrap_or(u64::MAX);
+        let write_times = sorted_write_times(calls);
+
+        let mut expired_nanos: BTreeMap<&str, u64> = BTreeMap::new();
+        for claim in claims {
+            let Some(writes) = write_times.get(claim.key.as_str()) else { continue };
+            for (index, written_at) in writes.iter().enumerate() {
+                let expired_at = written_at.saturating_add(allowed_nanos);
+                let renewed_at = writes.get(index + 1).copied().unwrap_or(u64::MAX);
+                let claimed_while_expired = renewed_at.min(claim.until).saturating_sub(expired_at.max(claim.from));
+                *expired_nanos.entry(&claim.key).or_default() += claimed_while_expired;
+            }
+        }
+
+        Self {
+            locks: expired_nanos.values().filter(|nanos| **nanos > 0).count(),
+            seconds: expired_nanos.values().sum::<u64>() as f64 / 1e9,
+        }
+    }
+}
+
+/// For each key, the times at which the store applied a write.
+fn sorted_write_times(calls: &[Call]) -> BTreeMap<&str, Vec<u64>> {
+    let mut write_times: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for call in calls.iter().filter(|call| call.applied) {
+        write_times.entry(&call.key).or_default().extend(call.served);
+    }
+
+    for times in write_times.values_mut() {
+        times.sort_unstable();
+    }
+    write_times
 }
 
 #[cfg(test)]
@@ -80,6 +116,7 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
+    const WINDOW: Range<u64> = 10 * SECOND..30 * SECOND;
     /// With the allowed delay of the driver, claims may last ten seconds after a write.
     const SETTINGS: LeaseSettings = LeaseSettings {
         lease: Duration::from_secs(9),
@@ -95,8 +132,8 @@ mod tests {
         Event::Lost { at: at * SECOND, key: key.into(), valid_until: None }
     }
 
-    fn claim(key: &str, from: u64, until: u64) -> Claim {
-        Claim { key: key.into(), from: from * SECOND, until: until * SECOND }
+    fn claim(key: &str, seconds: Range<u64>) -> Claim {
+        Claim { key: key.into(), from: seconds.start * SECOND, until: seconds.end * SECOND }
     }
 
     fn write(key: &str, at: u64) -> Call {
@@ -120,32 +157,41 @@ mod tests {
             lost(3, "b"), // before the window
             lost(14, "a"),
             acquired(17, "a"),
-            lost(31, "a"), // after it
+            lost(31, "a"), // after the window
         ];
-        let (found, lost) = claims(&events, 10 * SECOND, 30 * SECOND);
-        assert_eq!(lost, 1);
-        assert_eq!(found, [claim("a", 10, 14), claim("a", 17, 30)]);
+
+        let claims = Claims::within(WINDOW, &events);
+
+        assert_eq!(claims.lost, 1);
+        assert_eq!(claims.all, [claim("a", 10..14), claim("a", 17..30)]);
     }
 
     #[test]
     fn claim_without_loss_lasts_until_window_end() {
-        let (found, lost) = claims(&[acquired(15, "a")], 10 * SECOND, 30 * SECOND);
-        assert_eq!((found, lost), (vec![claim("a", 15, 30)], 0));
+        let claims = Claims::within(WINDOW, &[acquired(15, "a")]);
+
+        assert_eq!(claims.lost, 0);
+        assert_eq!(claims.all, [claim("a", 15..30)]);
     }
 
     #[test]
     fn claims_beyond_record_expiry_are_counted() {
-        // Expired from 11 to 14, and again from 24 on.
+        // The lease of `a` is expired from 11 to 14, and again from 24 on. The lease of `b` is expired from 15 on.
         let calls = [write("a", 14), write("a", 1), write("b", 5)];
-        assert_eq!(expired_claims(&[claim("a", 2, 20)], &calls, SETTINGS), (1, 3.0));
-        assert_eq!(expired_claims(&[claim("a", 2, 12), claim("a", 15, 30)], &calls, SETTINGS), (1, 7.0));
-        assert_eq!(expired_claims(&[claim("a", 2, 11), claim("b", 6, 15)], &calls, SETTINGS), (0, 0.0));
-        assert_eq!(expired_claims(&[claim("a", 2, 20), claim("b", 6, 16)], &calls, SETTINGS), (2, 4.0));
+        let expired = |claims: &[Claim]| Expired::among(claims, &calls, SETTINGS);
+
+        assert_eq!(expired(&[claim("a", 2..20)]), Expired { locks: 1, seconds: 3.0 });
+        assert_eq!(expired(&[claim("a", 2..12), claim("a", 15..30)]), Expired { locks: 1, seconds: 7.0 });
+        assert_eq!(expired(&[claim("a", 2..11), claim("b", 6..15)]), Expired { locks: 0, seconds: 0.0 });
+        assert_eq!(expired(&[claim("a", 2..20), claim("b", 6..16)]), Expired { locks: 2, seconds: 4.0 });
     }
 
     #[test]
     fn refused_write_does_not_extend_record() {
         let refused = Call { applied: false, ..write("a", 9) };
-        assert_eq!(expired_claims(&[claim("a", 2, 20)], &[write("a", 1), refused], SETTINGS), (1, 9.0));
+
+        let expired = Expired::among(&[claim("a", 2..20)], &[write("a", 1), refused], SETTINGS);
+
+        assert_eq!(expired, Expired { locks: 1, seconds: 9.0 });
     }
 }

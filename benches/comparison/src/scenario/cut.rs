@@ -1,5 +1,5 @@
-//! Cuts off a holder of several locks from the network. Measures when it is informed, and whether another client had
-//! acquired the locks before.
+//! Cuts off a holder of several locks from the network. Measures when the holder is informed of each loss, and
+//! whether another client had already acquired the lock by then.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,39 +9,46 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
-use super::plan::Plan;
-use super::steps::{follow, takeover_times};
-use crate::peer::{Event, Kind, LeaseSettings, Peer, Promise};
-use crate::statistics::{Summary, seconds};
+use super::plan::{Amount, Plan};
+use super::steps::{Takeover, follow};
+use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Promise};
+use crate::statistics::{Summary, milliseconds, seconds};
 
 const PREFIX: &str = "cut-";
 const LOCKS: usize = 20;
-/// How many repetitions may fail. One more fails the scenario.
+const SETTINGS: LeaseSettings = LeaseSettings::SHORT;
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the holder is observed at most after the last takeover.
+const OBSERVATION: Duration = SETTINGS.lease.saturating_mul(5);
+
+const REPETITIONS_OF_THIS_CRATE: Amount = Amount { quick: 1, full: 10 };
+const REPETITIONS_OF_OTHERS: Amount = Amount { quick: 1, full: 3 };
+/// How many repetitions may fail. One more failure fails the scenario.
 const MAX_FAILED: usize = 2;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) lease: f64,
     pub(crate) repetitions: usize,
-    /// Errors of failed repetitions, which were repeated.
+    /// The errors of failed repetitions, which were repeated.
     pub(crate) failed: Vec<String>,
     /// The locks of all repetitions.
     pub(crate) locks: usize,
-    /// Seconds from the send of the last answered heartbeat until the holder was informed, without locks where it
-    /// never was.
+    /// Seconds from the send of the last answered heartbeat until the holder was informed, for the locks of whose
+    /// loss the holder was informed.
     pub(crate) informed_after: Summary,
     /// Locks whose holder was not informed within `observed_seconds`.
     pub(crate) never_informed: usize,
     /// How long the holder was observed after the last takeover.
     pub(crate) observed_seconds: f64,
-    /// Only for clients that promise when they report a loss.
+    /// `None` unless the client promises when it reports a loss.
     pub(crate) promise: Option<PromiseCheck>,
-    /// Seconds from when the holder was informed until the takeover was applied, without overlaps.
+    /// Seconds from when the holder was informed until the takeover was applied, for the locks without an overlap.
     pub(crate) margin_seconds: Summary,
     /// Locks that were taken over before their holder was informed.
     pub(crate) overlaps: usize,
-    /// Seconds for which both clients believed to hold the lock, for overlaps only. Ends with the observation if the
-    /// holder was never informed.
+    /// Seconds for which both clients claimed the lock, for the locks with an overlap. If the holder was never
+    /// informed, the overlap ends with the observation.
     pub(crate) overlap_seconds: Summary,
 }
 
@@ -50,15 +57,16 @@ pub(crate) struct Measurement {
 pub(crate) struct PromiseCheck {
     pub(crate) validity_seconds: f64,
     pub(crate) guard_ms: f64,
-    /// Until the cancellation token fired.
+    /// The delay until the cancellation token fired.
     pub(crate) token_delay_ms: Summary,
-    /// Until a check, made every 5 ms, denied that the lock is held.
+    /// The delay until a check, made every 5 ms, denied that the lock is held.
     pub(crate) check_delay_ms: Summary,
     /// Locks for which one of the two delays exceeded the guard.
     pub(crate) after_guard: usize,
-    /// From the reported end of the validity until `validity_seconds` after the last answered heartbeat had arrived.
+    /// The time from the reported end of the validity until `validity_seconds` after the last answered heartbeat
+    /// had arrived.
     pub(crate) before_arrival_ms: Summary,
-    /// Locks for which this time is negative: the client relied on the heartbeat for too long.
+    /// Locks for which `before_arrival_ms` is negative: the client relied on the heartbeat for too long.
     pub(crate) relied_too_long: usize,
 }
 
@@ -66,7 +74,7 @@ pub(crate) struct PromiseCheck {
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Cut {
     /// When the last answered heartbeat arrived.
-    sent: u64,
+    last_heartbeat: u64,
     /// The end of the validity, as the client reported it.
     valid_until: Option<u64>,
     /// When the client reported the loss.
@@ -79,82 +87,108 @@ struct Cut {
     end: u64,
 }
 
+impl Cut {
+    /// The delay from the end of the validity until `at`. `None` if one of the two times is unknown.
+    fn delay_ms(&self, at: Option<u64>) -> Option<f64> {
+        Some(milliseconds(self.valid_until?, at?))
+    }
+}
+
+/// The observations of one holder.
+struct Repetition {
+    cuts: Vec<Cut>,
+    promise: Option<Promise>,
+}
+
+/// A client's report of a lost lock.
+#[derive(Debug, PartialEq)]
+struct Loss {
+    at: u64,
+    valid_until: Option<u64>,
+}
+
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let repetitions = plan.count(1, kind.repetitions(10, 3));
-    let settings = LeaseSettings::millis(4_000, 1_000);
-    let observed = settings.lease * 5;
-    let (mut cuts, mut promise, mut failed) = (Vec::new(), None, Vec::new());
+    let repetitions = plan.count(if kind.is_this_crate { REPETITIONS_OF_THIS_CRATE } else { REPETITIONS_OF_OTHERS });
+
+    let mut cuts = Vec::new();
+    let mut promise = None;
+    let mut failed = Vec::new();
     while cuts.len() < repetitions * LOCKS {
-        match repetition(plan, kind, settings, observed).await {
-            Ok((more, promised)) => {
-                cuts.extend(more);
-                promise = promised;
+        match cut_off_one_holder(plan, kind).await {
+            Ok(repetition) => {
+                cuts.extend(repetition.cuts);
+                promise = repetition.promise;
             }
             Err(error) if failed.len() < MAX_FAILED => failed.push(format!("{error:#}")),
             Err(error) => return Err(error),
         }
     }
+
     Ok(Measurement {
-        lease: settings.lease.as_secs_f64(),
+        lease: SETTINGS.lease.as_secs_f64(),
         repetitions,
         failed,
-        observed_seconds: observed.as_secs_f64(),
+        observed_seconds: OBSERVATION.as_secs_f64(),
         promise: promise.map(|promise| check_promise(&cuts, promise)),
         ..summarize(&cuts)
     })
 }
 
-/// Cuts off one holder. Returns the observations of its locks, and the client's promise.
-async fn repetition(
-    plan: &Plan,
-    kind: &Kind,
-    settings: LeaseSettings,
-    observed: Duration,
-) -> anyhow::Result<(Vec<Cut>, Option<Promise>)> {
-    // A new engine, which no late request of an earlier repetition can reach.
+async fn cut_off_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetition> {
+    // Each repetition has a new engine, which no late request of an earlier repetition can reach.
     let network = plan.network().await?;
     let keys: Vec<String> = (0..LOCKS).map(|number| format!("{PREFIX}{number}")).collect();
-    let holder = Peer::start(kind, &network, settings).await?;
-    let mark = holder.hold(PREFIX, LOCKS, Duration::from_secs(60)).await?;
-    let next = Peer::start(kind, &network, settings).await?;
-    let following = follow(&next, &network, settings, &keys).await?;
-    anyhow::ensure!(losses(&holder.events_since(mark)).is_empty(), "a lock was lost before the cut");
+    let holder = Peer::start(kind, &network, SETTINGS).await?;
+    let holder_mark = holder.hold(PREFIX, LOCKS, ACQUIRE_TIMEOUT).await?;
+    let next = Peer::start(kind, &network, SETTINGS).await?;
+    let next_mark = follow(&next, SETTINGS, &keys).await?;
+    anyhow::ensure!(losses(&holder.events_since(holder_mark)).is_empty(), "a lock was lost before the cut");
+
     holder.endpoint.set_faults(Faults { cut: true, ..Faults::default() });
     for key in &keys {
-        next.wait_for_acquired(following, key, settings.lease * 8).await?;
+        next.wait_for_acquired(next_mark, key, SETTINGS.lease * 8).await?;
     }
-    let end = tokio::time::Instant::now() + observed;
+    observe_until_informed(&holder, holder_mark).await;
+
+    let end = now();
+    let events = holder.events_since(holder_mark);
+    let losses = losses(&events);
+    let denials = denials(&events);
+    let calls = holder.endpoint.calls_since(0);
+
+    let mut cuts = Vec::new();
+    for key in &keys {
+        let last_heartbeat = calls.iter().rfind(|call| call.applied && call.key == *key && call.answered.is_some());
+        let loss = losses.get(key);
+        cuts.push(Cut {
+            last_heartbeat: last_heartbeat.context("no heartbeat was answered")?.arrived,
+            valid_until: loss.and_then(|loss| loss.valid_until),
+            informed: loss.map(|loss| loss.at),
+            denied: denials.get(key).copied(),
+            taken_over: Takeover::find(&network, key, &holder, &next)?.first_write,
+            end,
+        });
+    }
+    Ok(Repetition { cuts, promise: holder.promise })
+}
+
+/// Waits until each lock has had both a reported loss and a check that denies the lock, but at most for `OBSERVATION`.
+async fn observe_until_informed(holder: &Peer, mark: Mark) {
+    let deadline = tokio::time::Instant::now() + OBSERVATION;
     let is_informed_of_all = || {
         let events = holder.events_since(mark);
         losses(&events).len() == LOCKS && denials(&events).len() == LOCKS
     };
-    while !is_informed_of_all() && tokio::time::Instant::now() < end {
+
+    while !is_informed_of_all() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let (end, events) = (now(), holder.events_since(mark));
-    let (losses, denials) = (losses(&events), denials(&events));
-    let calls = network.log().of(holder.endpoint.client, 0);
-    let cut = |key: &String| {
-        let answered = calls.iter().rfind(|call| call.applied && call.key == *key && call.answered.is_some());
-        let sent = answered.context("no heartbeat was answered")?.arrived;
-        let (_, taken_over) = takeover_times(&network, key, &holder, &next)?;
-        let loss = losses.get(key);
-        Ok(Cut {
-            sent,
-            valid_until: loss.and_then(|(_, valid_until)| *valid_until),
-            informed: loss.map(|(at, _)| *at),
-            denied: denials.get(key).copied(),
-            taken_over,
-            end,
-        })
-    };
-    Ok((keys.iter().map(cut).collect::<anyhow::Result<_>>()?, holder.promise))
 }
 
-/// For each key, when the client reported the loss, and the end of the validity.
-fn losses(events: &[Event]) -> HashMap<String, (u64, Option<u64>)> {
+/// For each key, the loss that the client reported.
+fn losses(events: &[Event]) -> HashMap<String, Loss> {
     let loss = |event: &Event| match event {
-        Event::Lost { at, key, valid_until } => Some((key.clone(), (*at, *valid_until))),
+        Event::Lost { at, key, valid_until } => Some((key.clone(), Loss { at: *at, valid_until: *valid_until })),
         _ => None,
     };
     events.iter().filter_map(loss).collect()
@@ -170,9 +204,14 @@ fn denials(events: &[Event]) -> HashMap<String, u64> {
 }
 
 fn summarize(cuts: &[Cut]) -> Measurement {
-    let (mut informed_after, mut margins, mut overlaps) = (Vec::new(), Vec::new(), Vec::new());
+    let mut informed_after = Vec::new();
+    let mut margins = Vec::new();
+    let mut overlaps = Vec::new();
     for cut in cuts {
-        informed_after.extend(cut.informed.map(|informed| seconds(cut.sent, informed)));
+        if let Some(informed) = cut.informed {
+            informed_after.push(seconds(cut.last_heartbeat, informed));
+        }
+
         let claimed_until = cut.informed.unwrap_or(cut.end);
         if claimed_until > cut.taken_over {
             overlaps.push(seconds(cut.taken_over, claimed_until));
@@ -180,6 +219,7 @@ fn summarize(cuts: &[Cut]) -> Measurement {
             margins.push(seconds(claimed_until, cut.taken_over));
         }
     }
+
     Measurement {
         locks: cuts.len(),
         informed_after: Summary::of(&informed_after),
@@ -192,23 +232,23 @@ fn summarize(cuts: &[Cut]) -> Measurement {
 }
 
 fn check_promise(cuts: &[Cut], promise: Promise) -> PromiseCheck {
-    let delay_ms = |cut: &Cut, at: Option<u64>| Some(seconds(cut.valid_until?, at?) * 1e3);
-    let delays_ms = |at: fn(&Cut) -> Option<u64>| {
-        let delays: Vec<f64> = cuts.iter().filter_map(|cut| delay_ms(cut, at(cut))).collect();
-        Summary::of(&delays)
-    };
+    let token_delays: Vec<f64> = cuts.iter().filter_map(|cut| cut.delay_ms(cut.informed)).collect();
+    let check_delays: Vec<f64> = cuts.iter().filter_map(|cut| cut.delay_ms(cut.denied)).collect();
+
+    // A report that never came counts as late.
     let guard_ms = promise.guard as f64 / 1e6;
-    let is_after_guard = |cut: &&Cut| {
-        [cut.informed, cut.denied].iter().any(|at| delay_ms(cut, *at).is_none_or(|delay| delay > guard_ms))
-    };
-    let before_arrival = |cut: &Cut| Some(seconds(cut.valid_until?, cut.sent.saturating_add(promise.validity)) * 1e3);
-    let before_arrival: Vec<f64> = cuts.iter().filter_map(before_arrival).collect();
+    let is_late = |delay_ms: Option<f64>| delay_ms.is_none_or(|delay_ms| delay_ms > guard_ms);
+    let late_cuts = cuts.iter().filter(|cut| is_late(cut.delay_ms(cut.informed)) || is_late(cut.delay_ms(cut.denied)));
+
+    let latest_allowed_end = |cut: &Cut| cut.last_heartbeat.saturating_add(promise.validity);
+    let before_arrival: Vec<f64> = cuts.iter().filter_map(|cut| cut.delay_ms(Some(latest_allowed_end(cut)))).collect();
+
     PromiseCheck {
         validity_seconds: promise.validity as f64 / 1e9,
         guard_ms,
-        token_delay_ms: delays_ms(|cut| cut.informed),
-        check_delay_ms: delays_ms(|cut| cut.denied),
-        after_guard: cuts.iter().filter(is_after_guard).count(),
+        token_delay_ms: Summary::of(&token_delays),
+        check_delay_ms: Summary::of(&check_delays),
+        after_guard: late_cuts.count(),
         relied_too_long: before_arrival.iter().filter(|time| **time < 0.0).count(),
         before_arrival_ms: Summary::of(&before_arrival),
     }
@@ -220,49 +260,72 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    fn cut(informed: Option<u64>, denied: Option<u64>) -> Cut {
-        let at = |millis: u64| millis * MS;
-        Cut {
-            sent: at(1_000),
-            valid_until: Some(at(4_199)),
-            informed: informed.map(at),
-            denied: denied.map(at),
-            taken_over: at(5_100),
-            end: at(9_000),
-        }
+    /// A lock whose holder never learns of the loss.
+    const UNNOTICED: Cut = Cut {
+        last_heartbeat: 1_000 * MS,
+        valid_until: Some(4_199 * MS),
+        informed: None,
+        denied: None,
+        taken_over: 5_100 * MS,
+        end: 9_000 * MS,
+    };
+
+    fn at_ms(millis: u64) -> Option<u64> {
+        Some(millis * MS)
     }
 
     #[test]
     fn overlap_lasts_until_old_holder_is_notified() {
-        let summary = summarize(&[cut(Some(4_200), None), cut(Some(5_600), None), cut(None, None)]);
-        assert_eq!((summary.locks, summary.overlaps, summary.never_informed), (3, 2, 1));
-        assert_eq!((summary.informed_after.count, summary.informed_after.max), (2, 4.6));
-        assert_eq!((summary.margin_seconds.count, summary.margin_seconds.min), (1, 0.9));
-        assert_eq!((summary.overlap_seconds.min, summary.overlap_seconds.max), (0.5, 3.9));
+        let before_takeover = Cut { informed: at_ms(4_200), ..UNNOTICED };
+        let after_takeover = Cut { informed: at_ms(5_600), ..UNNOTICED };
+
+        let summary = summarize(&[before_takeover, after_takeover, UNNOTICED]);
+
+        assert_eq!(summary.locks, 3);
+        assert_eq!(summary.overlaps, 2);
+        assert_eq!(summary.never_informed, 1);
+        assert_eq!(summary.informed_after, Summary::of(&[3.2, 4.6]));
+        assert_eq!(summary.margin_seconds, Summary::of(&[0.9]));
+        assert_eq!(summary.overlap_seconds, Summary::of(&[0.5, 3.9]));
     }
 
     #[test]
     fn validity_promise_counts_from_send_within_guard() {
         let promise = Promise { validity: 3_200 * MS, guard: 250 * MS };
-        let kept = check_promise(&[cut(Some(4_202), Some(4_207)), cut(Some(4_449), Some(4_449))], promise);
-        assert_eq!((kept.token_delay_ms.min, kept.token_delay_ms.max, kept.after_guard), (3.0, 250.0, 0));
-        assert_eq!((kept.check_delay_ms.min, kept.validity_seconds, kept.guard_ms), (8.0, 3.2, 250.0));
-        assert_eq!((kept.before_arrival_ms.max, kept.relied_too_long), (1.0, 0));
-        for late in [cut(Some(4_450), Some(4_210)), cut(Some(4_201), Some(4_500)), cut(None, Some(4_201))] {
+
+        let prompt = Cut { informed: at_ms(4_202), denied: at_ms(4_207), ..UNNOTICED };
+        let at_end_of_guard = Cut { informed: at_ms(4_449), denied: at_ms(4_449), ..UNNOTICED };
+        let kept = check_promise(&[prompt, at_end_of_guard], promise);
+        assert_eq!(kept.validity_seconds, 3.2);
+        assert_eq!(kept.guard_ms, 250.0);
+        assert_eq!(kept.token_delay_ms, Summary::of(&[3.0, 250.0]));
+        assert_eq!(kept.check_delay_ms, Summary::of(&[8.0, 250.0]));
+        assert_eq!(kept.after_guard, 0);
+        assert_eq!(kept.before_arrival_ms.max, 1.0);
+        assert_eq!(kept.relied_too_long, 0);
+
+        let informed_late = Cut { informed: at_ms(4_450), denied: at_ms(4_210), ..UNNOTICED };
+        let denied_late = Cut { informed: at_ms(4_201), denied: at_ms(4_500), ..UNNOTICED };
+        let never_informed = Cut { denied: at_ms(4_201), ..UNNOTICED };
+        for late in [informed_late, denied_late, never_informed] {
             assert_eq!(check_promise(&[late], promise).after_guard, 1, "{late:?}");
         }
-        let too_long = Cut { valid_until: Some(4_201 * MS), ..cut(Some(4_201), Some(4_201)) };
-        assert_eq!(check_promise(&[too_long], promise).relied_too_long, 1);
+
+        let valid_too_long =
+            Cut { valid_until: at_ms(4_201), informed: at_ms(4_201), denied: at_ms(4_201), ..UNNOTICED };
+        assert_eq!(check_promise(&[valid_too_long], promise).relied_too_long, 1);
     }
 
     #[test]
     fn loss_notification_and_failed_check_are_recorded_separately() {
-        let key = || "cut-1".to_owned();
+        let key = "cut-1";
         let events = [
-            Event::Check { at: 1, key: key(), holds: true },
-            Event::Lost { at: 5, key: key(), valid_until: Some(4) },
-            Event::Check { at: 7, key: key(), holds: false },
+            Event::Check { at: 1, key: key.into(), holds: true },
+            Event::Lost { at: 5, key: key.into(), valid_until: Some(4) },
+            Event::Check { at: 7, key: key.into(), holds: false },
         ];
-        assert_eq!((losses(&events)[&key()], denials(&events)[&key()]), ((5, Some(4)), 7));
+
+        assert_eq!(losses(&events)[key], Loss { at: 5, valid_until: Some(4) });
+        assert_eq!(denials(&events)[key], 7);
     }
 }

@@ -3,19 +3,20 @@
 use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
-use super::plan::Plan;
-use super::steps::{follower, holder, takeover_times};
+use super::plan::{Amount, Plan};
+use super::steps::{Takeover, start_follower, start_holder};
 use crate::peer::{Kind, LeaseSettings};
 use crate::statistics::{Summary, seconds};
 
 const KEY: &str = "failover";
+const KILLS: Amount = Amount { quick: 2, full: 30 };
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) lease: f64,
     pub(crate) heartbeat: f64,
     /// Seconds from the end of the lease until the takeover was applied. The lease ends one lease after the last
-    /// heartbeat was applied. A negative value is a takeover before that.
+    /// heartbeat was applied. A negative value is a takeover before the end of the lease.
     pub(crate) delays: Vec<f64>,
     pub(crate) delay: Summary,
     /// Seconds from the kill until the next holder was informed.
@@ -24,19 +25,24 @@ pub(crate) struct Measurement {
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
-    let settings = LeaseSettings::millis(4_000, 1_000);
-    let mut holder = holder(kind, &network, settings, KEY).await?;
-    let (mut delays, mut from_kill) = (Vec::new(), Vec::new());
-    for _ in 0..plan.count(2, 30) {
-        let (next, mark) = follower(kind, &network, settings, KEY).await?;
-        let killed = now();
+    let settings = LeaseSettings::SHORT;
+    let mut holder = start_holder(kind, &network, settings, KEY).await?;
+
+    let mut delays = Vec::new();
+    let mut from_kill = Vec::new();
+    for _ in 0..plan.count(KILLS) {
+        let (next, mark) = start_follower(kind, &network, settings, KEY).await?;
+
+        let killed_at = now();
         holder.kill()?;
-        let acquired = next.wait_for_acquired(mark, KEY, settings.lease * 8).await?;
-        let (last, first) = takeover_times(&network, KEY, &holder, &next)?;
-        delays.push(seconds(last, first) - settings.lease.as_secs_f64());
-        from_kill.push(seconds(killed, acquired));
+        let acquired_at = next.wait_for_acquired(mark, KEY, settings.lease * 8).await?;
+
+        let takeover = Takeover::find(&network, KEY, &holder, &next)?;
+        delays.push(seconds(takeover.last_write, takeover.first_write) - settings.lease.as_secs_f64());
+        from_kill.push(seconds(killed_at, acquired_at));
         holder = next;
     }
+
     Ok(Measurement {
         lease: settings.lease.as_secs_f64(),
         heartbeat: settings.heartbeat.as_secs_f64(),

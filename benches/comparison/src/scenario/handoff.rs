@@ -3,12 +3,13 @@
 use dynamo_elector_rig::clock::now;
 use serde::{Deserialize, Serialize};
 
-use super::plan::Plan;
-use super::steps::{follow, follower, holder, takeover_times};
+use super::plan::{Amount, Plan};
+use super::steps::{Takeover, follow, start_follower, start_holder};
 use crate::peer::{Kind, LeaseSettings};
-use crate::statistics::{Summary, seconds};
+use crate::statistics::{Summary, milliseconds};
 
 const KEY: &str = "handoff";
+const HANDOFFS: Amount = Amount { quick: 3, full: 30 };
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
@@ -17,29 +18,36 @@ pub(crate) struct Measurement {
     pub(crate) gap_ms: Summary,
     /// The same gaps in measured round trips.
     pub(crate) round_trips: Summary,
-    /// Milliseconds from the request to release until the release was applied. An elector announces it in this time.
+    /// Milliseconds from the request to release until the release was applied. During this time, an elector
+    /// announces the handoff.
     pub(crate) notice_ms: Summary,
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
-    let settings = LeaseSettings::default();
-    let mut holder = holder(kind, &network, settings, KEY).await?;
-    let (mut next, mut mark) = follower(kind, &network, settings, KEY).await?;
-    let (mut gaps_ms, mut notices_ms) = (Vec::new(), Vec::new());
-    let count = plan.count(3, 30);
+    let settings = LeaseSettings::DEFAULT;
+    let timeout = settings.lease * 3;
+    let mut holder = start_holder(kind, &network, settings, KEY).await?;
+    let (mut next, mut mark) = start_follower(kind, &network, settings, KEY).await?;
+
+    let mut gaps_ms = Vec::new();
+    let mut notices_ms = Vec::new();
+    let count = plan.count(HANDOFFS);
     for number in 1..=count {
-        let requested = now();
-        holder.release(KEY, false, settings.lease * 3).await?;
-        let acquired = next.wait_for_acquired(mark, KEY, settings.lease * 3).await?;
-        let (released, _) = takeover_times(&network, KEY, &holder, &next)?;
-        gaps_ms.push(seconds(released, acquired) * 1e3);
-        notices_ms.push(seconds(requested, released) * 1e3);
+        let requested_at = now();
+        holder.release(KEY, timeout).await?;
+        let acquired_at = next.wait_for_acquired(mark, KEY, timeout).await?;
+
+        let released_at = Takeover::find(&network, KEY, &holder, &next)?.last_write;
+        gaps_ms.push(milliseconds(released_at, acquired_at));
+        notices_ms.push(milliseconds(requested_at, released_at));
+
         std::mem::swap(&mut holder, &mut next);
         if number < count {
-            mark = follow(&next, &network, settings, &[KEY.to_owned()]).await?;
+            mark = follow(&next, settings, &[KEY.to_owned()]).await?;
         }
     }
+
     let round_trip_ms = network.round_trip_ms();
     let round_trips: Vec<f64> = gaps_ms.iter().map(|gap| gap / round_trip_ms).collect();
     Ok(Measurement {

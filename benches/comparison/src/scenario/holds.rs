@@ -7,37 +7,50 @@ use dynamo_elector_rig::clock::now;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::plan::Plan;
-use super::steps::takeover_times;
+use super::plan::{Amount, Plan};
+use super::steps::Takeover;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Peer};
-use crate::statistics::{Summary, seconds};
+use crate::statistics::{SECONDS_PER_HOUR, Summary, milliseconds, seconds};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// In nanoseconds.
-const MINUTE: u64 = 60_000_000_000;
+const MINUTE_IN_NANOS: u64 = 60_000_000_000;
+/// The mean time between the starts of two holds of one group.
+const SECONDS_BETWEEN_STARTS: f64 = 1.5;
 
-/// Gaps last from when the release was applied until the next holder was informed.
+const SHORT: Holds = Holds { seconds: 0.0..2.0, count: Amount { quick: 2, full: 60 } };
+const MEDIUM: Holds = Holds { seconds: 2.0..30.0, count: Amount { quick: 2, full: 60 } };
+const LONG: Holds = Holds { seconds: 90.0..100.0, count: Amount { quick: 1, full: 20 } };
+
+/// A group of holds, whose lengths are spread evenly over a range.
+struct Holds {
+    seconds: Range<f64>,
+    count: Amount,
+}
+
+/// A gap lasts from when the release was applied until the next holder was informed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
-    /// After holds of up to 2 s.
+    /// The gaps after holds of up to 2 s.
     pub(crate) short_gap_ms: Summary,
-    /// After holds of 2 to 30 s.
+    /// The gaps after holds of 2 to 30 s.
     pub(crate) medium_gap_ms: Summary,
-    /// After holds of 90 to 100 s.
+    /// The gaps after holds of 90 to 100 s.
     pub(crate) long_gap_ms: Summary,
-    /// Of one waiter, after its first minute.
+    /// The requests of one waiter after its first minute, per heartbeat of the holder.
     pub(crate) requests_per_heartbeat: f64,
+    /// The price of those requests.
     pub(crate) microdollars_per_hour: f64,
 }
 
+/// The measurement of one wait for a lock.
 struct Wait {
     gap_ms: f64,
-    /// The part of the wait after its first minute.
-    late_seconds: f64,
-    late_cost: Cost,
+    seconds_after_first_minute: f64,
+    cost_after_first_minute: Cost,
 }
 
+/// The process that holds the locks, and the process that waits for them.
 struct Pair {
     network: Network,
     holder: Peer,
@@ -46,57 +59,76 @@ struct Pair {
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
-    let settings = LeaseSettings::default().rarely_checked();
-    let (holder, next) = (Peer::start(kind, &network, settings).await?, Peer::start(kind, &network, settings).await?);
+    let settings = LeaseSettings::DEFAULT.rarely_checked();
+    let holder = Peer::start(kind, &network, settings).await?;
+    let next = Peer::start(kind, &network, settings).await?;
     next.warm_up().await?;
     let pair = Pair { network, holder, next };
+
     let (short, medium, long) = tokio::try_join!(
-        pair.waits(0.0..2.0, plan.count(2, 60)),
-        pair.waits(2.0..30.0, plan.count(2, 60)),
-        pair.waits(90.0..100.0, plan.count(1, 20)),
+        pair.measure_waits(plan, SHORT),
+        pair.measure_waits(plan, MEDIUM),
+        pair.measure_waits(plan, LONG)
     )?;
-    let gaps = |waits: &[Wait]| Summary::of(&waits.iter().map(|wait| wait.gap_ms).collect::<Vec<_>>());
-    let time: f64 = long.iter().map(|wait| wait.late_seconds).sum();
-    let per_second = |of: fn(Cost) -> f64| long.iter().map(|wait| of(wait.late_cost)).sum::<f64>() / time;
+
+    let waited_seconds: f64 = long.iter().map(|wait| wait.seconds_after_first_minute).sum();
+    let requests: usize = long.iter().map(|wait| wait.cost_after_first_minute.requests()).sum();
+    let microdollars: f64 = long.iter().map(|wait| wait.cost_after_first_minute.microdollars()).sum();
     Ok(Measurement {
-        short_gap_ms: gaps(&short),
-        medium_gap_ms: gaps(&medium),
-        long_gap_ms: gaps(&long),
-        requests_per_heartbeat: per_second(|cost| (cost.reads + cost.writes) as f64) * settings.heartbeat.as_secs_f64(),
-        microdollars_per_hour: per_second(Cost::microdollars) * 3_600.0,
+        short_gap_ms: summarize_gaps(&short),
+        medium_gap_ms: summarize_gaps(&medium),
+        long_gap_ms: summarize_gaps(&long),
+        requests_per_heartbeat: requests as f64 / waited_seconds * settings.heartbeat.as_secs_f64(),
+        microdollars_per_hour: microdollars / waited_seconds * SECONDS_PER_HOUR,
     })
 }
 
+fn summarize_gaps(waits: &[Wait]) -> Summary {
+    let gaps: Vec<f64> = waits.iter().map(|wait| wait.gap_ms).collect();
+    Summary::of(&gaps)
+}
+
 impl Pair {
-    /// Holds `count` locks for times that are spread evenly over `holds`, in seconds. They begin one after the other.
-    async fn waits(&self, holds: Range<f64>, count: usize) -> anyhow::Result<Vec<Wait>> {
-        let Range { start, end } = holds;
-        let wait = |number: usize| async move {
-            tokio::time::sleep(Duration::from_secs_f64((number as f64 + fastrand::f64()) * 1.5)).await;
-            let hold = start + (end - start) * (number as f64 + fastrand::f64()) / count as f64;
-            self.wait(&format!("hold-{end}-{number}"), Duration::from_secs_f64(hold)).await
-        };
-        try_join_all((0..count).map(wait)).await
+    /// Measures one wait for each hold of the group. Each hold has its own lock, and the holds begin one after the other.
+    async fn measure_waits(&self, plan: &Plan, holds: Holds) -> anyhow::Result<Vec<Wait>> {
+        let Range { start: shortest, end: longest } = holds.seconds;
+        let count = plan.count(holds.count);
+
+        let waits = (0..count).map(|number| async move {
+            let delay = (number as f64 + fastrand::f64()) * SECONDS_BETWEEN_STARTS;
+            tokio::time::sleep(Duration::from_secs_f64(delay)).await;
+
+            let hold = shortest + (longest - shortest) * (number as f64 + fastrand::f64()) / count as f64;
+            self.measure_wait(&format!("hold-{longest}-{number}"), Duration::from_secs_f64(hold)).await
+        });
+        try_join_all(waits).await
     }
 
-    async fn wait(&self, key: &str, hold: Duration) -> anyhow::Result<Wait> {
+    async fn measure_wait(&self, key: &str, hold: Duration) -> anyhow::Result<Wait> {
         let Self { network, holder, next } = self;
         holder.acquire(key, TIMEOUT).await?;
-        // A client of its own, so that waits do not share a budget of reads.
+
+        // Each wait has a client of its own, so that the waits do not share a budget of reads.
         let mark = next.send(&format!("follow {key} 1"))?;
-        let follows = |event: &Event| matches!(event, Event::Following { key: of, .. } if of == key).then_some(());
-        next.wait_for(mark, TIMEOUT, follows).await?;
-        let late = now() + MINUTE;
+        let as_following = |event: &Event| match event {
+            Event::Following { key: followed, .. } if followed == key => Some(()),
+            _ => None,
+        };
+        next.wait_for(mark, TIMEOUT, as_following).await?;
+        let first_minute_end = now() + MINUTE_IN_NANOS;
+
         tokio::time::sleep(hold).await;
-        holder.release(key, false, TIMEOUT).await?;
-        let acquired = next.wait_for_acquired(mark, key, TIMEOUT).await?;
-        let (released, _) = takeover_times(network, key, holder, next)?;
-        next.release(key, false, TIMEOUT).await?;
-        let calls = network.log().of(next.endpoint.client, late);
+        holder.release(key, TIMEOUT).await?;
+        let acquired_at = next.wait_for_acquired(mark, key, TIMEOUT).await?;
+        let released_at = Takeover::find(network, key, holder, next)?.last_write;
+        next.release(key, TIMEOUT).await?;
+
+        let calls = next.endpoint.calls_since(first_minute_end);
+        let calls_while_held = calls.iter().filter(|call| call.key == key && call.arrived < released_at);
         Ok(Wait {
-            gap_ms: seconds(released, acquired) * 1e3,
-            late_seconds: seconds(late, released).max(0.0),
-            late_cost: Cost::of(calls.iter().filter(|call| call.key == key && call.arrived < released)),
+            gap_ms: milliseconds(released_at, acquired_at),
+            seconds_after_first_minute: seconds(first_minute_end, released_at).max(0.0),
+            cost_after_first_minute: Cost::of(calls_while_held),
         })
     }
 }

@@ -1,11 +1,17 @@
-//! Doubles the number of locks in one process until it no longer keeps up, and finds the resource that limited it.
+//! Doubles the number of locks in one process until the client fails to keep up, and finds the exhausted resource.
 
 use serde::{Deserialize, Serialize};
 
-use super::many::{Round, round};
-use super::plan::Plan;
+use super::many::{Round, RoundPlan};
+use super::plan::{Amount, Plan};
 use crate::host::cpus;
 use crate::peer::{Kind, LeaseSettings};
+
+const STEP_SECONDS: Amount = Amount { quick: 10, full: 10 };
+/// A step acquires its locks in one concurrent batch for each this many locks.
+const LOCKS_PER_BATCH: usize = 4_000;
+/// The load from which a resource counts as exhausted.
+const EXHAUSTED_PERCENT: f64 = 90.0;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
@@ -32,21 +38,20 @@ pub(crate) enum Limit {
     Disturbed,
     /// The harness uses a whole processor.
     Harness,
-    /// No processor: requests of the client wait for each other.
+    /// No processor is exhausted: the client's requests wait for each other.
     Waiting,
 }
 
 impl Limit {
     fn of(round: &Round, cpus: usize) -> Self {
-        let exhausted = 90.0;
         let client_and_harness = (round.cpu_percent + round.harness_cpu_percent) / cpus as f64;
-        if client_and_harness >= exhausted {
+        if client_and_harness >= EXHAUSTED_PERCENT {
             Self::Host
-        } else if round.busiest_thread_percent >= exhausted {
+        } else if round.busiest_thread_percent >= EXHAUSTED_PERCENT {
             Self::Thread
-        } else if round.harness_cpu_percent >= exhausted {
+        } else if round.harness_cpu_percent >= EXHAUSTED_PERCENT {
             Self::Harness
-        } else if round.host_cpus_percent >= exhausted {
+        } else if round.host_cpus_percent >= EXHAUSTED_PERCENT {
             Self::Disturbed
         } else {
             Self::Waiting
@@ -65,23 +70,28 @@ impl Limit {
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let time = plan.seconds(10, 10);
-    let (first, most) = if plan.quick { (100, 200) } else { (1_000, 64_000) };
+    let mut locks = if plan.quick { 100 } else { 1_000 };
+    let most_locks = if plan.quick { 200 } else { 64_000 };
+    let duration = plan.duration(STEP_SECONDS);
     let mut measurement = Measurement { steps: Vec::new(), stopped: None };
-    let counts = std::iter::successors(Some(first), |count| Some(count * 2)).take_while(|count| *count <= most);
-    for locks in counts {
-        let round = match round(kind, plan, locks, (locks / 4_000).max(1), LeaseSettings::default(), time).await {
+
+    while locks <= most_locks {
+        let batches = (locks / LOCKS_PER_BATCH).max(1);
+        let round_plan = RoundPlan { locks, batches, settings: LeaseSettings::DEFAULT, duration };
+        let round = match Round::measure(plan, kind, round_plan).await {
             Ok(round) => round,
             Err(error) => {
                 measurement.stopped = Some(format!("{locks} locks: {error:#}"));
                 break;
             }
         };
-        let limit = (!round.keeps_up()).then_some(Limit::of(&round, cpus()?));
+
+        let limit = if round.keeps_up() { None } else { Some(Limit::of(&round, cpus()?)) };
         measurement.steps.push(Step { round, limit });
         if limit.is_some() {
             break;
         }
+        locks *= 2;
     }
     Ok(measurement)
 }
@@ -92,14 +102,39 @@ mod tests {
 
     #[test]
     fn limit_is_the_exhausted_resource() {
-        let limit = |cpu_percent, busiest_thread_percent, harness_cpu_percent, host_cpus_percent| {
-            let percents = Round { cpu_percent, busiest_thread_percent, ..Round::default() };
-            Limit::of(&Round { harness_cpu_percent, host_cpus_percent, ..percents }, 2)
+        const CPUS: usize = 2;
+
+        let nothing_exhausted = Round {
+            cpu_percent: 60.0,
+            busiest_thread_percent: 50.0,
+            harness_cpu_percent: 20.0,
+            host_cpus_percent: 45.0,
+            ..Round::default()
         };
-        assert_eq!(limit(110.0, 97.0, 50.0, 80.0), Limit::Thread);
-        assert_eq!(limit(110.0, 97.0, 75.0, 97.0), Limit::Host);
-        assert_eq!(limit(40.0, 30.0, 95.0, 70.0), Limit::Harness);
-        assert_eq!(limit(60.0, 50.0, 20.0, 45.0), Limit::Waiting);
-        assert_eq!(limit(60.0, 50.0, 20.0, 95.0), Limit::Disturbed);
+        assert_eq!(Limit::of(&nothing_exhausted, CPUS), Limit::Waiting);
+
+        let busy_neighbour = Round { host_cpus_percent: 95.0, ..nothing_exhausted };
+        assert_eq!(Limit::of(&busy_neighbour, CPUS), Limit::Disturbed);
+
+        let busy_thread = Round {
+            cpu_percent: 110.0,
+            busiest_thread_percent: 97.0,
+            harness_cpu_percent: 50.0,
+            host_cpus_percent: 80.0,
+            ..Round::default()
+        };
+        assert_eq!(Limit::of(&busy_thread, CPUS), Limit::Thread);
+
+        let busy_client_and_harness = Round { harness_cpu_percent: 75.0, host_cpus_percent: 97.0, ..busy_thread };
+        assert_eq!(Limit::of(&busy_client_and_harness, CPUS), Limit::Host);
+
+        let busy_harness = Round {
+            cpu_percent: 40.0,
+            busiest_thread_percent: 30.0,
+            harness_cpu_percent: 95.0,
+            host_cpus_percent: 70.0,
+            ..Round::default()
+        };
+        assert_eq!(Limit::of(&busy_harness, CPUS), Limit::Harness);
     }
 }

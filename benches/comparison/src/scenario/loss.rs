@@ -7,14 +7,16 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::server::Faults;
 use serde::{Deserialize, Serialize};
 
-use super::claims::{claims, expired_claims};
-use super::plan::Plan;
-use crate::peer::{Event, Kind, LeaseSettings, Peer};
-use crate::statistics::seconds;
+use super::claims::{Claims, Expired};
+use super::plan::{Amount, Plan};
+use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer};
+use crate::statistics::{SECONDS_PER_HOUR, seconds};
 
-/// The share of requests that are lost, and that of responses.
+/// The probability with which the network loses a request or a response.
 const LOSS: f64 = 0.05;
 const PREFIX: &str = "loss-";
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(120);
+const LOSSY_SECONDS: Amount = Amount { quick: 30, full: 300 };
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
@@ -27,52 +29,64 @@ pub(crate) struct Measurement {
     pub(crate) lost_per_lock_hour: f64,
     /// Locks whose lease expired while the client claimed to hold them. Another client could have acquired them.
     pub(crate) expired_unnoticed: usize,
-    /// The share of `lock_hours` for which that was so.
+    /// The share of `lock_hours` during which the lease had expired.
     pub(crate) expired_unnoticed_share: f64,
-    /// Failed attempts to acquire a lost lock again. Each is repeated.
+    /// Failed attempts to acquire a lost lock again. Each failed attempt is repeated.
     pub(crate) errors: usize,
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     let network = plan.network().await?;
-    let settings = LeaseSettings::default();
+    let settings = LeaseSettings::DEFAULT;
     let peer = Peer::start(kind, &network, settings).await?;
     let locks = if plan.quick { 20 } else { 50 };
-    let mark = peer.hold(PREFIX, locks, Duration::from_secs(120)).await?;
+    let mark = peer.hold(PREFIX, locks, ACQUIRE_TIMEOUT).await?;
+
     peer.endpoint.set_faults(Faults { request_loss: LOSS, response_loss: LOSS, ..Faults::default() });
-    let (start, time) = (now(), plan.seconds(30, 300));
+    let start = now();
+    let deadline = start + u64::try_from(plan.duration(LOSSY_SECONDS).as_nanos())?;
+    let errors = reacquire_lost_locks(&peer, mark, deadline).await?;
+    let end = now();
+
+    let claims = Claims::within(start..end, &peer.events_since(mark));
+    let claimed_seconds: f64 = claims.all.iter().map(|claim| seconds(claim.from, claim.until)).sum();
+    let lock_hours = claimed_seconds / SECONDS_PER_HOUR;
+    let expired = Expired::among(&claims.all, &peer.endpoint.calls_since(0), settings);
+    Ok(Measurement {
+        locks,
+        minutes: seconds(start, end) / 60.0,
+        lost: claims.lost,
+        lock_hours,
+        lost_per_lock_hour: claims.lost as f64 / lock_hours.max(f64::EPSILON),
+        expired_unnoticed: expired.locks,
+        expired_unnoticed_share: expired.seconds / SECONDS_PER_HOUR / lock_hours.max(f64::EPSILON),
+        errors,
+    })
+}
+
+/// Until the deadline, acquires each lost lock again and repeats each failed command. Returns the number of failures.
+async fn reacquire_lost_locks(peer: &Peer, mark: Mark, deadline: u64) -> anyhow::Result<usize> {
     let mut handled = peer.events_since(mark).len();
     let mut errors = 0;
-    while now() - start < u64::try_from(time.as_nanos())? {
+
+    while now() < deadline {
         let events = peer.events_since(mark);
         for event in &events[handled..] {
             match event {
-                Event::Lost { key, .. } => drop(peer.send(&format!("acquire {key}"))?),
+                Event::Lost { key, .. } => {
+                    peer.send(&format!("acquire {key}"))?;
+                }
                 Event::Error { text, command } => {
                     errors += 1;
-                    let failed = command.as_deref().with_context(|| text.clone())?;
-                    peer.send(failed)?;
+                    let failed_command = command.as_deref().with_context(|| text.clone())?;
+                    peer.send(failed_command)?;
                 }
                 _ => {}
             }
         }
+
         handled = events.len();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let end = now();
-    let (claims, lost) = claims(&peer.events_since(mark), start, end);
-    let hours = |seconds: f64| seconds / 3_600.0;
-    let lock_hours = hours(claims.iter().map(|claim| seconds(claim.from, claim.until)).sum());
-    let calls = network.log().of(peer.endpoint.client, 0);
-    let (expired_unnoticed, expired_seconds) = expired_claims(&claims, &calls, settings);
-    Ok(Measurement {
-        locks,
-        minutes: seconds(start, end) / 60.0,
-        lost,
-        lock_hours,
-        lost_per_lock_hour: lost as f64 / lock_hours.max(f64::EPSILON),
-        expired_unnoticed,
-        expired_unnoticed_share: hours(expired_seconds) / lock_hours.max(f64::EPSILON),
-        errors,
-    })
+    Ok(errors)
 }

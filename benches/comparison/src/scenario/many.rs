@@ -8,14 +8,17 @@ use dynamo_elector_rig::server::Call;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::claims::{claims, expired_claims};
-use super::plan::Plan;
+use super::claims::{Claims, Expired};
+use super::plan::{Amount, Plan};
 use crate::host::Ticks;
 use crate::peer::{Kind, LeaseSettings, Peer, Usage};
 use crate::statistics::{Summary, seconds};
 
 const PREFIX: &str = "many-";
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
+const ROUND_SECONDS: Amount = Amount { quick: 10, full: 30 };
+/// How far a heartbeat may deviate from its period and still be on schedule.
+const MAX_DEVIATION_PERCENT: f64 = 10.0;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
@@ -31,52 +34,69 @@ pub(crate) struct Round {
     pub(crate) lease: f64,
     pub(crate) heartbeat: f64,
     pub(crate) seconds: f64,
-    /// From the start of the first acquisition to the end of the last.
+    /// The time from the start of the first acquisition to the end of the last.
     pub(crate) acquired_in_seconds: f64,
     /// Reported losses since the first acquisition.
     pub(crate) lost: usize,
     /// Locks whose lease expired while the client claimed to hold them.
     pub(crate) expired_unnoticed: usize,
-    /// Deviation of the intervals between heartbeats from the period, in percent of it.
+    /// How far the intervals between heartbeats deviate from the period, in percent of the period.
     pub(crate) off_schedule_percent: Summary,
-    /// Sent heartbeats in percent of the due ones.
+    /// The sent heartbeats, in percent of the due heartbeats.
     pub(crate) sent_percent: f64,
     /// Heartbeats that were due and not sent.
     pub(crate) missing: f64,
     /// All requests of the client.
     pub(crate) requests_per_second: f64,
-    /// Processor time of the driver's process, in percent of one CPU.
+    /// The processor time of the driver's process, in percent of one CPU.
     pub(crate) cpu_percent: f64,
-    /// The same of its busiest thread.
+    /// The processor time of the driver's busiest thread, in percent of one CPU.
     pub(crate) busiest_thread_percent: f64,
-    /// The same of the harness, which serves the requests.
+    /// The processor time of the harness, which serves the requests, in percent of one CPU.
     pub(crate) harness_cpu_percent: f64,
-    /// Busy share of all processors of the host.
+    /// The busy share of all processors of the host.
     pub(crate) host_cpus_percent: f64,
     pub(crate) resident_kib_per_lock: f64,
     pub(crate) resident_mib: f64,
 }
 
-impl Round {
-    /// Whether no lock was lost and 99 % of the intervals are within a tenth of the period. Each lock may miss one
-    /// heartbeat, at the edge of the measured window.
-    pub(crate) fn keeps_up(&self) -> bool {
-        let is_on_schedule = self.off_schedule_percent.count > 0 && self.off_schedule_percent.p99 <= 10.0;
-        self.lost == 0 && self.expired_unnoticed == 0 && is_on_schedule && self.missing <= self.locks as f64
+/// What one round does.
+pub(super) struct RoundPlan {
+    pub(super) locks: usize,
+    /// How many `hold` commands acquire the locks concurrently.
+    pub(super) batches: usize,
+    pub(super) settings: LeaseSettings,
+    /// How long the locks are held. The round extends this time to whole heartbeat periods.
+    pub(super) duration: Duration,
+}
+
+/// The processor time and memory at one moment.
+struct Sample {
+    at: u64,
+    driver: Usage,
+    harness: Usage,
+    host: Ticks,
+}
+
+impl Sample {
+    fn take(peer: &Peer) -> anyhow::Result<Self> {
+        Ok(Self { at: now(), driver: peer.usage()?, harness: Usage::of_harness()?, host: Ticks::now()? })
     }
 }
 
-/// This crate's `economy` profile.
-pub(super) fn economy() -> LeaseSettings {
-    LeaseSettings::millis(30_000, 10_000)
-}
-
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let full = [(1_000, LeaseSettings::default(), 30), (10_000, economy(), 30)];
-    let planned = if plan.quick { &[(50, LeaseSettings::default(), 10)][..] } else { &full };
+    let with_locks =
+        |locks, settings| RoundPlan { locks, batches: 1, settings, duration: plan.duration(ROUND_SECONDS) };
+    let round_plans = if plan.quick {
+        vec![with_locks(50, LeaseSettings::DEFAULT)]
+    } else {
+        vec![with_locks(1_000, LeaseSettings::DEFAULT), with_locks(10_000, LeaseSettings::ECONOMY)]
+    };
+
     let mut measurement = Measurement { rounds: Vec::new(), stopped: None };
-    for (locks, settings, time) in planned {
-        match round(kind, plan, *locks, 1, *settings, plan.seconds(10, *time)).await {
+    for round_plan in round_plans {
+        let locks = round_plan.locks;
+        match Round::measure(plan, kind, round_plan).await {
             Ok(round) => measurement.rounds.push(round),
             Err(error) => {
                 measurement.stopped = Some(format!("{locks} locks: {error:#}"));
@@ -87,76 +107,92 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
     Ok(measurement)
 }
 
-/// Holds `locks` locks for about `time`. They are acquired in `batches` side by side.
-pub(super) async fn round(
-    kind: &Kind,
-    plan: &Plan,
-    locks: usize,
-    batches: usize,
-    settings: LeaseSettings,
-    time: Duration,
-) -> anyhow::Result<Round> {
-    let network = plan.network().await?;
-    let settings = settings.rarely_checked();
-    let peer = Peer::start(kind, &network, settings).await?;
-    peer.warm_up().await?;
-    let before = peer.usage()?;
-    let start = now();
-    let mark = peer.mark();
-    let prefixes: Vec<_> = (0..batches).map(|batch| format!("{PREFIX}{batch}-")).collect();
-    try_join_all(prefixes.iter().map(|prefix| peer.hold(prefix, locks / batches, ACQUIRE_TIMEOUT))).await?;
-    let acquired_in_seconds = seconds(start, now());
-    let (from, driver, harness, host) = (now(), peer.usage()?, Usage::own()?, Ticks::now()?);
-    let periods = whole_periods(time, settings.heartbeat);
-    tokio::time::sleep(settings.heartbeat * periods).await;
-    let (until, driver_after, harness_after, host_after) = (now(), peer.usage()?, Usage::own()?, Ticks::now()?);
+impl Round {
+    /// Starts a client, makes the client acquire the locks, and measures the client while it holds them.
+    pub(super) async fn measure(plan: &Plan, kind: &Kind, round_plan: RoundPlan) -> anyhow::Result<Self> {
+        let RoundPlan { locks, batches, settings, duration } = round_plan;
+        let network = plan.network().await?;
+        let settings = settings.rarely_checked();
+        let peer = Peer::start(kind, &network, settings).await?;
+        peer.warm_up().await?;
+        let without_locks = peer.usage()?;
 
-    let mut calls = network.log().of(peer.endpoint.client, 0);
-    // Includes the time of the acquisitions, in which some clients already lose locks.
-    let (claims, lost) = claims(&peer.events_since(mark), start, until);
-    let (expired_unnoticed, _) = expired_claims(&claims, &calls, settings);
-    let time = seconds(from, until);
-    calls.retain(|call| (from..until).contains(&call.arrived));
-    let heartbeats: Vec<&Call> = calls.iter().filter(|call| call.is_write() && call.key.starts_with(PREFIX)).collect();
-    let due = locks as f64 * f64::from(periods);
-    let percent = |cpu_seconds: f64| cpu_seconds / time * 100.0;
-    Ok(Round {
-        locks,
-        lease: settings.lease.as_secs_f64(),
-        heartbeat: settings.heartbeat.as_secs_f64(),
-        seconds: time,
-        acquired_in_seconds,
-        lost,
-        expired_unnoticed,
-        off_schedule_percent: Summary::of(&off_schedule(&heartbeats, settings.heartbeat)),
-        sent_percent: heartbeats.len() as f64 / due * 100.0,
-        missing: due - heartbeats.len() as f64,
-        requests_per_second: calls.len() as f64 / time,
-        cpu_percent: percent(driver_after.cpu_seconds - driver.cpu_seconds),
-        busiest_thread_percent: percent(driver_after.busiest_since(&driver)),
-        harness_cpu_percent: percent(harness_after.cpu_seconds - harness.cpu_seconds),
-        host_cpus_percent: host.busy_percent(host_after),
-        resident_kib_per_lock: (driver_after.resident_bytes - before.resident_bytes) / 1_024.0 / locks as f64,
-        resident_mib: driver_after.resident_bytes / 1_048_576.0,
-    })
+        let start = now();
+        let mark = peer.mark();
+        let prefixes: Vec<_> = (0..batches).map(|batch| format!("{PREFIX}{batch}-")).collect();
+        try_join_all(prefixes.iter().map(|prefix| peer.hold(prefix, locks / batches, ACQUIRE_TIMEOUT))).await?;
+        let acquired_in_seconds = seconds(start, now());
+
+        let before = Sample::take(&peer)?;
+        let periods = whole_periods(duration, settings.heartbeat);
+        tokio::time::sleep(settings.heartbeat * periods).await;
+        let after = Sample::take(&peer)?;
+
+        // Losses count from the first acquisition, because some clients lose locks while they acquire others.
+        let mut calls = peer.endpoint.calls_since(0);
+        let claims = Claims::within(start..after.at, &peer.events_since(mark));
+        let expired = Expired::among(&claims.all, &calls, settings);
+
+        calls.retain(|call| (before.at..after.at).contains(&call.arrived));
+        let heartbeats: Vec<&Call> =
+            calls.iter().filter(|call| call.is_write() && call.key.starts_with(PREFIX)).collect();
+        let due_heartbeats = locks as f64 * f64::from(periods);
+
+        let elapsed = seconds(before.at, after.at);
+        let percent_of_cpu = |cpu_seconds: f64| cpu_seconds / elapsed * 100.0;
+        let added_kib = (after.driver.resident_bytes - without_locks.resident_bytes) / 1_024.0;
+        Ok(Self {
+            locks,
+            lease: settings.lease.as_secs_f64(),
+            heartbeat: settings.heartbeat.as_secs_f64(),
+            seconds: elapsed,
+            acquired_in_seconds,
+            lost: claims.lost,
+            expired_unnoticed: expired.locks,
+            off_schedule_percent: Summary::of(&deviations_in_percent(&heartbeats, settings.heartbeat)),
+            sent_percent: heartbeats.len() as f64 / due_heartbeats * 100.0,
+            missing: due_heartbeats - heartbeats.len() as f64,
+            requests_per_second: calls.len() as f64 / elapsed,
+            cpu_percent: percent_of_cpu(after.driver.cpu_seconds - before.driver.cpu_seconds),
+            busiest_thread_percent: percent_of_cpu(after.driver.busiest_thread_since(&before.driver)),
+            harness_cpu_percent: percent_of_cpu(after.harness.cpu_seconds - before.harness.cpu_seconds),
+            host_cpus_percent: before.host.busy_percent(after.host),
+            resident_kib_per_lock: added_kib / locks as f64,
+            resident_mib: after.driver.resident_mib(),
+        })
+    }
+
+    pub(crate) fn lost_or_expired(&self) -> usize {
+        self.lost + self.expired_unnoticed
+    }
+
+    /// Whether no lock was lost and 99 % of the heartbeats were on schedule. Each lock may miss one heartbeat, at the
+    /// edge of the measured window.
+    pub(crate) fn keeps_up(&self) -> bool {
+        let deviations = self.off_schedule_percent;
+        let is_on_schedule = deviations.count > 0 && deviations.p99 <= MAX_DEVIATION_PERCENT;
+        self.lost_or_expired() == 0 && is_on_schedule && self.missing <= self.locks as f64
+    }
 }
 
-/// The number of heartbeat periods in `time`, rounded up. At least two, because an interval needs two heartbeats.
+/// The number of heartbeat periods in `time`, rounded up. The number is at least two, because an interval needs two
+/// heartbeats.
 fn whole_periods(time: Duration, period: Duration) -> u32 {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a number of minutes")]
     let periods = (time.as_secs_f64() / period.as_secs_f64()).ceil() as u32;
     periods.max(2)
 }
 
-/// For each interval between two heartbeats of a lock, its deviation from the period in percent.
-fn off_schedule(heartbeats: &[&Call], period: Duration) -> Vec<f64> {
+/// For each interval between two heartbeats of a lock, the interval's deviation from the period.
+fn deviations_in_percent(heartbeats: &[&Call], period: Duration) -> Vec<f64> {
     let mut by_lock: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for call in heartbeats {
         by_lock.entry(&call.key).or_default().push(call.arrived);
     }
+
     let period = period.as_secs_f64();
-    let off = |pair: &[u64]| (seconds(pair[0], pair[1]) - period).abs() / period * 100.0;
-    by_lock.values().flat_map(|times| times.windows(2).map(off)).collect()
+    let deviation = |pair: &[u64]| (seconds(pair[0], pair[1]) - period).abs() / period * 100.0;
+    by_lock.values().flat_map(|times| times.windows(2).map(deviation)).collect()
 }
 
 #[cfg(test)]
@@ -184,14 +220,19 @@ mod tests {
             heartbeat("many-1", 2_000),
             heartbeat("many-2", 3_500),
         ];
-        let off = off_schedule(&heartbeats.iter().collect::<Vec<_>>(), Duration::from_secs(2));
-        assert_eq!(off, [0.0, 25.0]);
+
+        let deviations = deviations_in_percent(&heartbeats.each_ref(), Duration::from_secs(2));
+
+        assert_eq!(deviations, [0.0, 25.0]);
     }
 
     #[test]
     fn round_lasts_at_least_two_whole_periods() {
-        let periods = |time, period| whole_periods(Duration::from_secs(time), Duration::from_secs(period));
-        assert_eq!((periods(60, 10), periods(61, 10), periods(1, 10)), (6, 7, 2));
+        let period = Duration::from_secs(10);
+
+        assert_eq!(whole_periods(Duration::from_secs(60), period), 6);
+        assert_eq!(whole_periods(Duration::from_secs(61), period), 7);
+        assert_eq!(whole_periods(Duration::from_secs(1), period), 2);
     }
 
     #[test]
@@ -204,6 +245,7 @@ mod tests {
             ..Round::default()
         };
         assert!(good().keeps_up());
+
         for bad in [
             Round { lost: 1, ..good() },
             Round { expired_unnoticed: 1, ..good() },

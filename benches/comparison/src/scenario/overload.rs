@@ -1,4 +1,5 @@
-//! Callers want one lock at a steady rate, and each gives up after a time. Measures how many of the possible turns they get.
+//! Callers want one lock at a steady rate, and each caller gives up after a time. Measures how many of the possible
+//! turns the callers get.
 
 use std::time::Duration;
 
@@ -7,31 +8,40 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::plan::Plan;
-use super::steps::seconds_in_use;
-use crate::network::Cost;
-use crate::peer::{Event, Kind, LeaseSettings, Peer, Turn};
+use super::plan::{Amount, Plan};
+use super::steps::ensure_exclusive;
+use crate::network::{Cost, Network};
+use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
 
-/// Longer than in other scenarios, so that ten times the capacity does not saturate the host.
+/// The round trip is longer than in other scenarios, so that ten times the capacity does not saturate the host.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_millis(5);
 /// After this time a caller gives up.
 const WAIT: Duration = Duration::from_secs(1);
 /// The first callers find an empty queue, so their turns do not count.
 const WARM_UP: Duration = Duration::from_secs(2);
-/// Every caller has its answer by then, even from a client that gives up late.
+const COUNTED_SECONDS: Amount = Amount { quick: 2, full: 7 };
+/// Every caller has its answer within this time, even from a client that gives up late.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The rates of callers, as multiples of the capacity. One client and three clients are measured concurrently under a
+/// light load, and one after the other under the heavy load.
+const LIGHT_LOADS: [f64; 2] = [0.5, 2.0];
+const HEAVY_LOAD: f64 = 10.0;
 
 /// One load on one lock.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
-    /// Each in a process of its own.
+    /// The number of clients, each of which has a process of its own.
     pub(crate) clients: usize,
     /// The rate of callers, as a multiple of the capacity.
     pub(crate) times_capacity: f64,
+    /// The turns that began within the counted time.
     pub(crate) served: usize,
+    /// The turns that an ideal client would serve within the counted time.
     pub(crate) possible: usize,
-    /// Of all requests, also those of the warm-up and of callers that gave up, for each turn that they served.
+    /// The price of all requests, divided by all turns. Both include the warm-up, and the price includes the callers that
+    /// gave up.
     pub(crate) microdollars_per_turn: Option<f64>,
 }
 
@@ -44,84 +54,104 @@ struct Arrivals {
 }
 
 impl Arrivals {
-    /// A turn takes one round trip for its claim, its hold, and one round trip for its release. No client has a say in this.
+    /// A turn takes one round trip for its claim, its hold, and one round trip for its release. This time is the
+    /// same for every client.
     const TURN: Duration = ROUND_TRIP.saturating_mul(2).saturating_add(HOLD);
 
+    /// Evenly spaced times from the start of the warm-up to the end of the counted time.
     fn every(self, period: Duration) -> impl Iterator<Item = Duration> {
         (0..).map(move |number| period * number).take_while(move |at| *at < WARM_UP + self.counted)
     }
 
+    /// The time at which each caller arrives.
     fn times(self) -> impl Iterator<Item = Duration> {
         self.every(Self::TURN.div_f64(self.times_capacity))
     }
 
-    fn counts(self, begins: Duration) -> bool {
-        (WARM_UP..WARM_UP + self.counted).contains(&begins)
+    fn is_counted(self, turn_begins: Duration) -> bool {
+        (WARM_UP..WARM_UP + self.counted).contains(&turn_begins)
     }
 
-    /// The turns of a lock that is claimed as soon as it is free and wanted. Each begins with the response to its claim.
-    fn possible(self) -> usize {
+    /// The counted turns of a lock that is claimed as soon as it is free and wanted. Each turn begins with the response
+    /// to its claim.
+    fn possible_turns(self) -> usize {
         let claims = self.every(Self::TURN.div_f64(self.times_capacity.min(1.0)));
-        claims.filter(|sent| self.counts(*sent + ROUND_TRIP)).count()
+        claims.filter(|sent| self.is_counted(*sent + ROUND_TRIP)).count()
     }
 }
 
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Vec<Load>> {
     let network = Plan { round_trip: ROUND_TRIP, ..*plan }.network().await?;
-    let start = async |number| {
-        let peer = Peer::start(kind, &network, LeaseSettings::default().rarely_checked()).await?;
-        // The first acquisition loads code and opens connections.
-        let key = format!("warm-{number}");
-        peer.acquire(&key, TIMEOUT).await?;
-        peer.release(&key, false, TIMEOUT).await?;
-        anyhow::Ok(peer)
-    };
-    let peers = try_join_all((0..4).map(start)).await?;
-    let (one, three) = peers.split_at(1);
-    let at = |times_capacity| Arrivals { times_capacity, counted: plan.seconds(2, 7) };
+    let peers = try_join_all((0..4).map(|number| start_warm_peer(kind, &network, number))).await?;
+    let (one_client, three_clients) = peers.split_at(1);
+    let counted = plan.duration(COUNTED_SECONDS);
+
     let mut loads = Vec::new();
-    for light in [0.5, 2.0] {
-        loads.extend(try_join_all([one, three].map(|peers| offer(peers, at(light)))).await?);
+    for times_capacity in LIGHT_LOADS {
+        let arrivals = Arrivals { times_capacity, counted };
+        loads.extend(try_join_all([offer(one_client, arrivals), offer(three_clients, arrivals)]).await?);
     }
-    for peers in [one, three] {
-        loads.push(offer(peers, at(10.0)).await?);
-    }
+
+    let arrivals = Arrivals { times_capacity: HEAVY_LOAD, counted };
+    loads.push(offer(one_client, arrivals).await?);
+    loads.push(offer(three_clients, arrivals).await?);
     Ok(loads)
 }
 
-/// The callers go to the clients in turn.
+/// Starts a client and warms it up. The clients start concurrently, so each client warms up with a key of its own.
+async fn start_warm_peer(kind: &Kind, network: &Network, number: usize) -> anyhow::Result<Peer> {
+    let peer = Peer::start(kind, network, LeaseSettings::DEFAULT.rarely_checked()).await?;
+
+    let key = format!("warm-{number}");
+    peer.acquire(&key, TIMEOUT).await?;
+    peer.release(&key, TIMEOUT).await?;
+    Ok(peer)
+}
+
+/// Sends the callers of one load to the clients in turn, and measures how many callers get the lock.
 async fn offer(peers: &[Peer], arrivals: Arrivals) -> anyhow::Result<Load> {
-    let (clients, times_capacity) = (peers.len(), arrivals.times_capacity);
+    let clients = peers.len();
+    let times_capacity = arrivals.times_capacity;
     let command = format!("call load-{clients}-{times_capacity} {} {}", WAIT.as_millis(), HOLD.as_millis());
     let marks: Vec<_> = peers.iter().map(Peer::mark).collect();
-    let (mut callers, timer, start) = (vec![0; clients], Instant::now(), now());
-    for (at, client) in arrivals.times().zip((0..clients).cycle()) {
-        tokio::time::sleep_until(timer + at).await;
+
+    let mut callers_per_client = vec![0; clients];
+    let start_instant = Instant::now();
+    let start = now();
+    for (caller, arrives_after) in arrivals.times().enumerate() {
+        tokio::time::sleep_until(start_instant + arrives_after).await;
+        let client = caller % clients;
         peers[client].send(&command)?;
-        callers[client] += 1;
+        callers_per_client[client] += 1;
     }
-    let answer = |event: &Event| match event {
-        Event::Turn(turn) => Some(Some(*turn)),
-        Event::Refused {} => Some(None),
-        _ => None,
-    };
+
     let mut turns = Vec::new();
-    for ((peer, mark), callers) in peers.iter().zip(marks).zip(callers) {
-        let answers = peer.collect(mark, callers, TIMEOUT, answer).await?;
-        anyhow::ensure!(answers.len() == callers, "{} of {callers} callers had an answer", answers.len());
-        turns.extend(answers.into_iter().flatten());
+    for (client, peer) in peers.iter().enumerate() {
+        turns.extend(turns_of_callers(peer, marks[client], callers_per_client[client]).await?);
     }
-    // Each caller is a holder of its own.
-    let turns: Vec<_> = turns.into_iter().enumerate().map(|(worker, turn)| Turn { worker, ..turn }).collect();
-    seconds_in_use(&turns)?;
+    // The drivers report every caller as worker 0, but each caller is a holder of its own.
+    for (caller, turn) in turns.iter_mut().enumerate() {
+        turn.worker = caller;
+    }
+    ensure_exclusive(&turns)?;
+
     let price: f64 = peers.iter().map(|peer| Cost::of(&peer.endpoint.calls_since(start)).microdollars()).sum();
     Ok(Load {
         clients,
         times_capacity,
-        served: turns.iter().filter(|turn| arrivals.counts(Duration::from_nanos(turn.from - start))).count(),
-        possible: arrivals.possible(),
+        served: turns.iter().filter(|turn| arrivals.is_counted(Duration::from_nanos(turn.from - start))).count(),
+        possible: arrivals.possible_turns(),
         microdollars_per_turn: (!turns.is_empty()).then(|| price / turns.len() as f64),
     })
+}
+
+/// Waits until each of a client's callers has had its turn or has given up. Returns the turns.
+async fn turns_of_callers(peer: &Peer, mark: Mark, callers: usize) -> anyhow::Result<Vec<Turn>> {
+    let as_answer = |event: &Event| matches!(event, Event::Turn(_) | Event::Refused {}).then(|| event.clone());
+    let answers = peer.collect(mark, callers, TIMEOUT, as_answer).await?;
+    anyhow::ensure!(answers.len() == callers, "{} of {callers} callers had an answer", answers.len());
+
+    Ok(answers.iter().filter_map(Event::as_turn).collect())
 }
 
 #[cfg(test)]
@@ -130,8 +160,16 @@ mod tests {
 
     #[test]
     fn possible_turns_are_limited_by_callers_and_by_capacity() {
-        let at = |times_capacity| Arrivals { times_capacity, counted: Duration::from_millis(10_500) };
-        assert_eq!([0.5, 1.0, 2.0, 10.0].map(|load| at(load).possible()), [50, 100, 100, 100]);
-        assert_eq!(at(10.0).times().filter(|time| at(10.0).counts(*time)).count(), 1_000);
+        let time_of_100_turns = Duration::from_millis(10_500);
+        let load = |times_capacity| Arrivals { times_capacity, counted: time_of_100_turns };
+
+        assert_eq!(load(0.5).possible_turns(), 50);
+        assert_eq!(load(1.0).possible_turns(), 100);
+        assert_eq!(load(2.0).possible_turns(), 100);
+        assert_eq!(load(10.0).possible_turns(), 100);
+
+        let heavy = load(10.0);
+        let counted_callers = heavy.times().filter(|time| heavy.is_counted(*time)).count();
+        assert_eq!(counted_callers, 1_000);
     }
 }

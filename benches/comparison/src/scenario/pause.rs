@@ -1,93 +1,135 @@
-//! Stops the holder's process for two leases. Measures whether it claims the lock after the resume, and when it is
-//! informed of the loss.
+//! Stops the holder's process for two leases. Measures whether the holder claims the lock after the resume, and when the
+//! holder is informed of the loss.
+
+use std::time::Duration;
 
 use dynamo_elector_rig::clock::now;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::plan::Plan;
-use super::steps::{first_lost, follower, holder, takeover_times};
+use super::plan::{Amount, Plan};
+use super::steps::{Takeover, start_follower, start_holder};
 use crate::peer::{Event, Kind, LeaseSettings};
-use crate::statistics::{Summary, seconds};
+use crate::statistics::{Summary, milliseconds};
 
 const KEY: &str = "pause";
+const SETTINGS: LeaseSettings = LeaseSettings::SHORT;
+const PAUSE: Duration = SETTINGS.lease.saturating_mul(2);
+const TIMEOUT: Duration = SETTINGS.lease.saturating_mul(4);
+
+const REPETITIONS_OF_THIS_CRATE: Amount = Amount { quick: 1, full: 10 };
+const REPETITIONS_OF_OTHERS: Amount = Amount { quick: 1, full: 5 };
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) lease: f64,
     pub(crate) repetitions: usize,
-    /// Milliseconds from the resume until the former holder was informed, without repetitions in which it never was.
+    /// Milliseconds from the resume until the former holder was informed, for the repetitions in which that happened.
     pub(crate) informed_after_ms: Summary,
     pub(crate) never_informed: usize,
     /// Repetitions in which the former holder claimed the lock at the first check after the resume.
     pub(crate) claimed_at_first_check: usize,
-    /// Milliseconds after the resume for which it continued to claim the lock, in these repetitions.
+    /// Milliseconds after the resume for which the former holder continued to claim the lock, in those repetitions.
     pub(crate) overlap_ms: Summary,
 }
 
+/// The observations of one pause. Both times count from the resume.
+struct Repetition {
+    /// `None` if the former holder was never informed of the loss.
+    informed_after_ms: Option<f64>,
+    /// `None` if the first check after the resume did not claim the lock.
+    overlap_ms: Option<f64>,
+}
+
 pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
-    let settings = LeaseSettings::millis(4_000, 1_000);
-    let timeout = settings.lease * 4;
-    let repetitions = plan.count(1, kind.repetitions(10, 5));
-    let (mut informed_after, mut overlaps, mut never_informed, mut claimed) = (Vec::new(), Vec::new(), 0, 0);
+    let repetitions = plan.count(if kind.is_this_crate { REPETITIONS_OF_THIS_CRATE } else { REPETITIONS_OF_OTHERS });
+
+    let mut informed_after = Vec::new();
+    let mut overlaps = Vec::new();
     for _ in 0..repetitions {
-        let network = plan.network().await?;
-        let holder = holder(kind, &network, settings, KEY).await?;
-        let (next, following) = follower(kind, &network, settings, KEY).await?;
-        let mark = holder.mark();
-        holder.signal(Signal::STOP)?;
-        tokio::time::sleep(settings.lease * 2).await;
-        let acquired = next.wait_for_acquired(following, KEY, settings.lease * 4).await?;
-        takeover_times(&network, KEY, &holder, &next)?;
-        let resumed = now();
-        anyhow::ensure!(acquired < resumed, "taken over after the resume");
-        holder.signal(Signal::CONT)?;
-        match first_lost(&holder, mark, KEY, timeout).await? {
-            Some(informed) => informed_after.push(seconds(resumed, informed) * 1e3),
-            None => never_informed += 1,
-        }
-        if let Some(until) = claims_until(&holder.events_since(mark), resumed, now()) {
-            claimed += 1;
-            overlaps.push(seconds(resumed, until) * 1e3);
-        }
+        let repetition = pause_one_holder(plan, kind).await?;
+        informed_after.extend(repetition.informed_after_ms);
+        overlaps.extend(repetition.overlap_ms);
     }
+
     Ok(Measurement {
-        lease: settings.lease.as_secs_f64(),
+        lease: SETTINGS.lease.as_secs_f64(),
         repetitions,
         informed_after_ms: Summary::of(&informed_after),
-        never_informed,
-        claimed_at_first_check: claimed,
+        never_informed: repetitions - informed_after.len(),
+        claimed_at_first_check: overlaps.len(),
         overlap_ms: Summary::of(&overlaps),
     })
 }
 
-/// If the first check after the resume claims the lock, returns when a check first denies it, or else `end`.
-fn claims_until(events: &[Event], resumed: u64, end: u64) -> Option<u64> {
+async fn pause_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetition> {
+    let network = plan.network().await?;
+    let holder = start_holder(kind, &network, SETTINGS, KEY).await?;
+    let (next, next_mark) = start_follower(kind, &network, SETTINGS, KEY).await?;
+    let holder_mark = holder.mark();
+
+    holder.signal(Signal::STOP)?;
+    tokio::time::sleep(PAUSE).await;
+    let acquired_at = next.wait_for_acquired(next_mark, KEY, TIMEOUT).await?;
+    // The engine's log must confirm the acquisition that the driver has reported.
+    Takeover::find(&network, KEY, &holder, &next)?;
+
+    let resumed_at = now();
+    anyhow::ensure!(acquired_at < resumed_at, "taken over after the resume");
+    holder.signal(Signal::CONT)?;
+
+    let lost_at = |event: &Event| match event {
+        Event::Lost { at, key, .. } if key == KEY => Some(*at),
+        _ => None,
+    };
+    let informed_at = holder.find_within(holder_mark, TIMEOUT, lost_at).await?;
+    let claimed_until = claim_end(&holder.events_since(holder_mark), resumed_at, now());
+    Ok(Repetition {
+        informed_after_ms: informed_at.map(|at| milliseconds(resumed_at, at)),
+        overlap_ms: claimed_until.map(|until| milliseconds(resumed_at, until)),
+    })
+}
+
+/// The time until which the holder claimed the lock after the resume: the time of the first check that denies the lock,
+/// or else `end`. `None` unless the first check after the resume claims the lock.
+fn claim_end(events: &[Event], resumed_at: u64, end: u64) -> Option<u64> {
     let mut checks = events.iter().filter_map(|event| match event {
-        Event::Check { at, holds, .. } if *at >= resumed => Some((*at, *holds)),
+        Event::Check { at, holds, .. } if *at >= resumed_at => Some((*at, *holds)),
         _ => None,
     });
-    let (_, claims) = checks.next()?;
-    claims.then(|| checks.find(|(_, holds)| !holds).map_or(end, |(at, _)| at))
+
+    let (_, holds_at_first_check) = checks.next()?;
+    if !holds_at_first_check {
+        return None;
+    }
+
+    let first_denial = checks.find(|(_, holds)| !holds);
+    Some(first_denial.map_or(end, |(at, _)| at))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check(at: u64, holds: bool) -> Event {
-        Event::Check { at, key: KEY.into(), holds }
+    const RESUMED_AT: u64 = 10;
+    const END: u64 = 99;
+
+    fn claims(at: u64) -> Event {
+        Event::Check { at, key: KEY.into(), holds: true }
+    }
+
+    fn denies(at: u64) -> Event {
+        Event::Check { at, key: KEY.into(), holds: false }
     }
 
     #[test]
     fn claim_after_pause_lasts_until_check_denies_it() {
-        assert_eq!(
-            claims_until(&[check(5, true), check(11, false)], 10, 99),
-            None,
-            "the first check after the resume denies it"
-        );
-        assert_eq!(claims_until(&[check(5, false), check(11, true), check(14, false)], 10, 99), Some(14));
-        assert_eq!(claims_until(&[check(11, true)], 10, 99), Some(99));
-        assert_eq!(claims_until(&[], 10, 99), None);
+        let end_after = |checks: &[Event]| claim_end(checks, RESUMED_AT, END);
+
+        // The checks at the time 5 precede the resume, and do not count.
+        assert_eq!(end_after(&[claims(5), denies(11)]), None);
+        assert_eq!(end_after(&[denies(5), claims(11), denies(14)]), Some(14));
+        assert_eq!(end_after(&[claims(11)]), Some(END));
+        assert_eq!(end_after(&[]), None);
     }
 }

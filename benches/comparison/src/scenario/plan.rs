@@ -10,22 +10,37 @@ use crate::peer::kind::{LEASES, LOCKS};
 pub(crate) struct Plan {
     pub(crate) round_trip: Duration,
     pub(crate) quick: bool,
-    /// Multiplies counts and durations.
+    /// The factor for the counts and durations of a full run.
     pub(crate) scale: f64,
 }
 
+/// A count or a number of seconds, for a run with `--quick` and for a full run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Amount {
+    pub(crate) quick: u32,
+    pub(crate) full: u32,
+}
+
 impl Plan {
+    /// Starts a new engine with the tables of all clients.
     pub(crate) async fn network(&self) -> anyhow::Result<Network> {
-        Network::start(self.round_trip, &[(LOCKS, None), (LEASES, Some("lease_expiry"))]).await
+        Network::start(self.round_trip, &[LOCKS, LEASES]).await
     }
 
-    pub(crate) fn count(&self, quick: usize, full: usize) -> usize {
+    pub(crate) fn count(&self, count: Amount) -> usize {
+        if self.quick {
+            return count.quick as usize;
+        }
+
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a scaled count")]
-        let scaled = (full as f64 * self.scale).ceil() as usize;
-        if self.quick { quick } else { scaled.max(1) }
+        let scaled = (f64::from(count.full) * self.scale).ceil() as usize;
+        scaled.max(1)
     }
 
-    pub(crate) fn seconds(&self, quick: u64, full: u64) -> Duration {
-        if self.quick { Duration::from_secs(quick) } else { Duration::from_secs(full).mul_f64(self.scale) }
+    pub(crate) fn duration(&self, seconds: Amount) -> Duration {
+        if self.quick {
+            return Duration::from_secs(seconds.quick.into());
+        }
+        Duration::from_secs(seconds.full.into()).mul_f64(self.scale)
     }
 }

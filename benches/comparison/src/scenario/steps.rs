@@ -5,45 +5,50 @@ use std::time::Duration;
 use anyhow::Context;
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::exclusion::{Hold, overlaps};
-use dynamo_elector_rig::server::{Call, Log};
+use dynamo_elector_rig::server::Log;
 
 use crate::network::Network;
-use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
-use crate::statistics::seconds;
+use crate::peer::{Kind, LeaseSettings, Mark, Peer, Turn};
+
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a client that holds `key`.
-pub(crate) async fn holder(kind: &Kind, network: &Network, settings: LeaseSettings, key: &str) -> anyhow::Result<Peer> {
+pub(crate) async fn start_holder(
+    kind: &Kind,
+    network: &Network,
+    settings: LeaseSettings,
+    key: &str,
+) -> anyhow::Result<Peer> {
     let peer = Peer::start(kind, network, settings).await?;
-    peer.acquire(key, Duration::from_secs(30)).await?;
+    peer.acquire(key, ACQUIRE_TIMEOUT).await?;
     Ok(peer)
 }
 
-/// Starts a client that waits for `key`, see `follow`.
-pub(crate) async fn follower(
+/// Starts a client that waits for `key`. Returns the client, and the mark from `follow`.
+pub(crate) async fn start_follower(
     kind: &Kind,
     network: &Network,
     settings: LeaseSettings,
     key: &str,
 ) -> anyhow::Result<(Peer, Mark)> {
     let peer = Peer::start(kind, network, settings).await?;
-    let mark = follow(&peer, network, settings, &[key.to_owned()]).await?;
+    let mark = follow(&peer, settings, &[key.to_owned()]).await?;
     Ok((peer, mark))
 }
 
-/// Makes a client wait for `keys`. Returns 3.5 to 4.5 heartbeats after its first read of each, so that the next event
-/// of the scenario meets the client at a random phase.
-pub(crate) async fn follow(
-    peer: &Peer,
-    network: &Network,
-    settings: LeaseSettings,
-    keys: &[String],
-) -> anyhow::Result<Mark> {
-    let (from, mark) = (now(), peer.mark());
+/// Makes a client wait for `keys`, and returns the mark before the client's acquisitions.
+///
+/// The function returns 3.5 to 4.5 heartbeats after the client has read all keys, so that the scenario's next step
+/// happens at a random phase of the client's polling.
+pub(crate) async fn follow(peer: &Peer, settings: LeaseSettings, keys: &[String]) -> anyhow::Result<Mark> {
+    let from = now();
+    let mark = peer.mark();
     for key in keys {
         peer.send(&format!("acquire {key}"))?;
     }
+
     let has_read_all = || {
-        let calls = network.log().of(peer.endpoint.client, from);
+        let calls = peer.endpoint.calls_since(from);
         keys.iter().all(|key| calls.iter().any(|call| call.key == *key && call.answered.is_some()))
     };
     let first_reads = async {
@@ -51,71 +56,76 @@ pub(crate) async fn follow(
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // After a handoff, an elector does not campaign for up to a lease.
+    // The timeout is long because an elector does not campaign for up to a lease after a handoff.
     tokio::time::timeout(settings.lease * 3, first_reads).await?;
+
     tokio::time::sleep(settings.heartbeat.mul_f64(3.5 + fastrand::f64())).await;
     Ok(mark)
 }
 
-/// Returns when the client reported the loss of `key`, or `None` after the timeout.
-pub(crate) async fn first_lost(peer: &Peer, mark: Mark, key: &str, timeout: Duration) -> anyhow::Result<Option<u64>> {
-    let lost = |event: &Event| match event {
-        Event::Lost { at, key: of, .. } if of == key => Some(*at),
-        _ => None,
-    };
-    peer.find_within(mark, timeout, lost).await
+/// The times at which the engine applied the two writes between which a lock changed its holder.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Takeover {
+    /// The old holder's last write: a heartbeat or the release.
+    pub(crate) last_write: u64,
+    /// The new holder's first write after `last_write`.
+    pub(crate) first_write: u64,
 }
 
-/// Returns when the last write of `holder` to `key` was applied, and when the first write of `next` after it.
-pub(crate) fn takeover_times(network: &Network, key: &str, holder: &Peer, next: &Peer) -> anyhow::Result<(u64, u64)> {
-    let writes = succession(network.log(), key, holder.endpoint.client, next.endpoint.client);
-    let (last, first) = writes.context("no takeover was applied")?;
-    Ok((last.served.context("served")?, first.served.context("served")?))
+impl Takeover {
+    /// Finds the latest takeover of `key` from `holder` by `next`. Fails if there was none.
+    pub(crate) fn find(network: &Network, key: &str, holder: &Peer, next: &Peer) -> anyhow::Result<Self> {
+        Self::in_log(network.log(), key, holder.endpoint.client, next.endpoint.client)
+            .context("no takeover was applied")
+    }
+
+    fn in_log(log: &Log, key: &str, old_client: usize, new_client: usize) -> Option<Self> {
+        let writes = log.writes_applied(key);
+        let last = writes.iter().rposition(|call| call.client == old_client)?;
+        let first = writes[last..].iter().find(|call| call.client == new_client)?;
+        Some(Self { last_write: writes[last].served?, first_write: first.served? })
+    }
 }
 
-/// Returns the last write of `from`, and the first write of `to` after it.
-fn succession(log: &Log, key: &str, from: usize, to: usize) -> Option<(Call, Call)> {
-    let writes = log.writes_applied(key);
-    let last_of = |client: usize, before: usize| writes[..before].iter().rposition(|call| call.client == client);
-    let last = last_of(from, writes.len())?;
-    let first = last + writes[last..].iter().position(|call| call.client == to)?;
-    let last = last_of(from, first)?;
-    Some((writes[last].clone(), writes[first].clone()))
-}
+/// Fails if two workers held the lock at the same time.
+pub(crate) fn ensure_exclusive(turns: &[Turn]) -> anyhow::Result<()> {
+    let as_hold = |turn: &Turn| Hold { holder: turn.worker, token: None, from: turn.from, until: turn.until };
+    let holds: Vec<_> = turns.iter().map(as_hold).collect();
 
-/// For how long a worker had the lock. Fails if two had it at once.
-pub(crate) fn seconds_in_use(turns: &[Turn]) -> anyhow::Result<f64> {
-    let hold = |turn: &Turn| Hold { holder: turn.worker, token: None, from: turn.from, until: turn.until };
-    let overlaps = overlaps(&turns.iter().map(hold).collect::<Vec<_>>());
+    let overlaps = overlaps(&holds);
     anyhow::ensure!(overlaps.is_empty(), "two workers had the lock at once: {:?}", overlaps.first());
-    Ok(turns.iter().map(|turn| seconds(turn.from, turn.until)).sum())
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
 
-    /// Writes of these clients in this order, a second apart.
-    fn log(clients: &[usize]) -> Log {
+    use super::*;
+
+    const KEY: &str = "k";
+    const OLD: usize = 1;
+    const NEW: usize = 2;
+
+    /// A log in which these clients have written to `KEY`, at the times 1, 2, 3 and so on.
+    fn log_of_writes(clients: &[usize]) -> Log {
         let log = Log::default();
         for (client, at) in clients.iter().zip(1_u64..) {
-            let call = log.arrived(*client, "UpdateItem", &json!({ "Key": { "key": { "S": "k" } } }), at);
-            log.served(call, 200, b"{}", at * 1_000_000_000);
+            let call = log.arrived(*client, "UpdateItem", &json!({ "Key": { "key": { "S": KEY } } }), at);
+            log.served(call, 200, b"{}", at);
         }
         log
     }
 
     #[test]
     fn succession_pairs_last_write_with_successors_first() {
-        let seconds = |clients: &[usize]| {
-            let (last, first) = succession(&log(clients), "k", 1, 2)?;
-            Some((last.served? / 1_000_000_000, first.served? / 1_000_000_000))
-        };
-        assert_eq!(seconds(&[1, 1, 2, 2]), Some((2, 3)));
-        assert_eq!(seconds(&[2, 1, 1, 2, 2]), Some((3, 4)), "earlier writes of the successor do not count");
-        assert_eq!(seconds(&[1, 1]), None);
-        assert_eq!(seconds(&[2, 2]), None);
-        assert!(succession(&log(&[1, 2]), "another", 1, 2).is_none());
+        let takeover = |clients: &[usize]| Takeover::in_log(&log_of_writes(clients), KEY, OLD, NEW);
+
+        assert_eq!(takeover(&[OLD, OLD, NEW, NEW]), Some(Takeover { last_write: 2, first_write: 3 }));
+        // An earlier write of the successor does not count.
+        assert_eq!(takeover(&[NEW, OLD, OLD, NEW, NEW]), Some(Takeover { last_write: 3, first_write: 4 }));
+        assert_eq!(takeover(&[OLD, OLD]), None);
+        assert_eq!(takeover(&[NEW, NEW]), None);
+        assert_eq!(Takeover::in_log(&log_of_writes(&[OLD, NEW]), "another key", OLD, NEW), None);
     }
 }

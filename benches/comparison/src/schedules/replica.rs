@@ -4,8 +4,8 @@ use std::future::pending;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
-use dynamo_elector::schedule::{CatchUp, Job, Run, Schedule, ScheduleBuilder};
-use dynamo_elector::{Elector, Embedded, Error, Leadership, LockClient, Timing};
+use dynamo_elector::schedule::{CatchUp, Job, Run, Schedule};
+use dynamo_elector::{Elector, Embedded, Leadership, LockClient, Timing};
 use dynamo_elector_rig::clock::wall_clock;
 use dynamo_elector_rig::sdk;
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -24,7 +24,7 @@ pub(crate) enum Scheduler {
     Schedule,
     /// tokio-cron-scheduler, in each replica.
     TokioCron,
-    /// The same, but a run does nothing unless its replica leads.
+    /// tokio-cron-scheduler in each replica, but a run does nothing unless its replica leads.
     TokioCronOnLeader,
 }
 
@@ -37,56 +37,90 @@ impl Scheduler {
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     scheduler: Scheduler,
-    /// How many jobs it has.
+    /// How many jobs the replica has.
     jobs: usize,
-    /// The endpoint of the shared store. Without it, the engine is embedded.
+    /// The endpoint of the shared store. Without an endpoint, the replica has an embedded engine.
     endpoint: Option<String>,
 }
 
 /// A run that has begun.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Start {
-    /// The second for which it was scheduled. tokio-cron-scheduler does not report it: it is the second of the start.
+    /// The second for which the run was scheduled, since 1970. tokio-cron-scheduler does not report that second, so its
+    /// runs count as due in the second of their start.
     pub(super) due: u64,
-    /// Seconds since `due`.
+    /// The seconds from `due` to the start.
     pub(super) late: f64,
+    /// The ID of the replica's process.
     pub(super) process: u32,
     /// The fencing token of the leader. `None` without an election.
     pub(super) term: Option<u64>,
 }
 
 impl Start {
-    fn print(due: Option<SystemTime>, term: Option<u64>) {
+    /// A run that begins at this moment, outside an election. Without `due`, the run counts as due in this second.
+    fn now(due: Option<SystemTime>) -> Self {
         let since_1970 = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = since_1970(wall_clock());
         let due = due.map_or(now, since_1970).as_secs();
-        let late = now.as_secs_f64() - due as f64;
-        println!("{}", json!(Self { due, late, process: std::process::id(), term }));
+        Self { due, late: now.as_secs_f64() - due as f64, process: std::process::id(), term: None }
+    }
+
+    fn in_term(self, fencing_token: u64) -> Self {
+        Self { term: Some(fencing_token), ..self }
+    }
+
+    fn print(self) {
+        println!("{}", json!(self));
     }
 }
 
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
+
     let Options { scheduler, jobs, endpoint } = options;
-    if scheduler == Scheduler::TokioCron {
-        start_cron(jobs, || Start::print(None, None)).await?;
-        return pending().await;
+    match scheduler {
+        Scheduler::Schedule => run_schedule(&elector(endpoint).await?, jobs).await,
+        Scheduler::TokioCronOnLeader => run_cron_on_leader(&elector(endpoint).await?, jobs).await,
+        Scheduler::TokioCron => {
+            start_cron(jobs, || Start::now(None).print()).await?;
+            pending().await
+        }
     }
-    let locks = match endpoint {
-        Some(endpoint) => LockClient::builder(&sdk::client(&endpoint), LOCKS),
-        None => LockClient::embedded(&Embedded::in_memory()?, LOCKS),
+}
+
+async fn elector(endpoint: Option<String>) -> anyhow::Result<Elector> {
+    let builder = match endpoint {
+        Some(endpoint) => LockClient::builder(&sdk::client(&endpoint), LOCKS.name),
+        None => LockClient::embedded(&Embedded::in_memory()?, LOCKS.name),
     };
-    let elector = Elector::builder(&locks.timing(Timing::aggressive()).build().await?, ELECTION).build()?;
-    if scheduler == Scheduler::Schedule {
-        return Ok(schedule(&elector, jobs)?.run().await?);
+    let locks = builder.timing(Timing::aggressive()).build().await?;
+    Ok(Elector::builder(&locks, ELECTION).build()?)
+}
+
+async fn run_schedule(elector: &Elector, jobs: usize) -> anyhow::Result<()> {
+    let catch_up = CatchUp::All { within: Duration::MAX, at_most: 1_000 };
+    let mut builder = Schedule::builder(elector);
+    for number in 0..jobs {
+        let job = Job::cron(format!("job-{number}"), EACH_SECOND).at_most_once().catch_up(catch_up);
+        builder = builder.job(job, |run: Run| {
+            Start::now(Some(run.scheduled_at())).in_term(run.fencing_token()).print();
+            async { Ok(()) }
+        });
     }
+
+    Ok(builder.build()?.run().await?)
+}
+
+async fn run_cron_on_leader(elector: &Elector, jobs: usize) -> anyhow::Result<()> {
     let candidate = elector.clone();
-    let run_on_leader = move || {
+    let run_if_leader = move || {
         if let Some(leadership) = candidate.leadership() {
-            Start::print(None, Some(leadership.fencing_token()));
+            Start::now(None).in_term(leadership.fencing_token()).print();
         }
     };
-    start_cron(jobs, run_on_leader).await?;
+    start_cron(jobs, run_if_leader).await?;
+
     let lead = async |leadership: Leadership| {
         leadership.cancelled().await;
         Ok(())
@@ -94,18 +128,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     Ok(elector.run(lead).await?)
 }
 
-fn schedule(elector: &Elector, jobs: usize) -> Result<Schedule, Error> {
-    let all = CatchUp::All { within: Duration::MAX, at_most: 1_000 };
-    let add = |schedule: ScheduleBuilder, number| {
-        let job = Job::cron(format!("job-{number}"), EACH_SECOND).at_most_once().catch_up(all);
-        schedule.job(job, |run: Run| {
-            Start::print(Some(run.scheduled_at()), Some(run.fencing_token()));
-            async { Ok(()) }
-        })
-    };
-    (0..jobs).fold(Schedule::builder(elector), add).build()
-}
-
+/// Starts tokio-cron-scheduler with jobs that each call `work` once per second.
 async fn start_cron(jobs: usize, work: impl Fn() + Clone + Send + Sync + 'static) -> anyhow::Result<()> {
     let scheduler = JobScheduler::new().await?;
     for _ in 0..jobs {
@@ -113,8 +136,9 @@ async fn start_cron(jobs: usize, work: impl Fn() + Clone + Send + Sync + 'static
         let job = tokio_cron_scheduler::Job::new_async(EACH_SECOND, move |_, _| {
             work();
             Box::pin(async {})
-        });
-        scheduler.add(job?).await?;
+        })?;
+        scheduler.add(job).await?;
     }
+
     Ok(scheduler.start().await?)
 }

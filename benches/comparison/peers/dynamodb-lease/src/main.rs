@@ -25,7 +25,8 @@ const VERSION: &str = "0.22.1";
 async fn main() {
     let settings = Settings::from_env();
     let client = connect(&settings).await.unwrap_or_else(|error| fail(&error));
-    // It deletes records on release, and does not report losses: the driver has to ask `is_healthy`.
+
+    // The client offers neither `keep` nor `notifies`: a release deletes the record, and only `is_healthy` shows a loss.
     let info = ClientInfo { name: "dynamodb-lease", version: VERSION, offers: &[], promise: None };
     serve(info, &settings, Leases { client, settings: settings.clone() }).await;
 }
@@ -40,6 +41,7 @@ async fn connect(settings: &Settings) -> Result<dynamodb_lease::Client, String> 
         None => config,
         Some(timeout) => config.timeout_config(TimeoutConfig::builder().operation_attempt_timeout(timeout).build()),
     };
+
     let client = dynamodb_lease::Client::builder()
         .table_name(&settings.table)
         .lease_ttl_seconds(whole_seconds(settings.lease))
@@ -48,6 +50,7 @@ async fn connect(settings: &Settings) -> Result<dynamodb_lease::Client, String> 
         None => client,
         Some(poll) => client.acquire_cooldown(poll),
     };
+
     let client = client.build_and_check_db(aws_sdk_dynamodb::Client::from_conf(config.build())).await;
     client.map_err(|error| format!("{error:#}"))
 }
@@ -79,7 +82,7 @@ impl Client for Leases {
     async fn acquire_within(&self, key: &str, wait: Duration) -> Result<Option<Lease>, String> {
         match self.client.acquire_timeout(key, wait).await {
             Ok(lease) => Ok(Some(lease)),
-            // Its errors have no kinds.
+            // The client's errors have no kinds, so only the message identifies a timeout.
             Err(error) if error.to_string().starts_with("Could not acquire within") => Ok(None),
             Err(error) => Err(format!("{error:#}")),
         }
