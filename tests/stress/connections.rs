@@ -1,32 +1,61 @@
-//! Connections that break without a sign, and connections that are slow to open. Tested with real sockets and the SDK's
-//! own HTTP client.
+//! Connections that break silently, and connections that are slow to open. The tests use real sockets and the SDK's own
+//! HTTP client.
 
 use std::future::IntoFuture;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, LockClient, LockClientBuilder, Role, Timing};
+use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use dynamo_elector_rig::server::{Distance, Faults, Server, certificate};
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{reserve_machine, subprocess, successful_output};
 
 /// What happens to the open connections of a port. New connections work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cut {
-    /// They stay open but lose all data, as behind a middlebox that has forgotten them.
-    Drop,
-    /// They are closed.
+enum Breakage {
+    /// The connections stay open but lose all data, as behind a NAT or a firewall that has forgotten them.
+    LoseData,
     Close,
 }
 
-impl Cut {
+impl Breakage {
     fn apply(self, port: &Server) {
         port.set_faults(match self {
-            Self::Drop => Faults { dead_before: now(), ..Faults::default() },
+            Self::LoseData => Faults { dead_before: now(), ..Faults::default() },
             Self::Close => Faults { closed_before: now(), ..Faults::default() },
         });
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Profile {
+    name: &'static str,
+    timing: Timing,
+}
+
+impl Profile {
+    fn all() -> [Self; 4] {
+        [
+            Self { name: "aggressive", timing: Timing::aggressive() },
+            Self { name: "fast", timing: Timing::fast() },
+            Self { name: "default", timing: Timing::default() },
+            Self { name: "economy", timing: Timing::economy() },
+        ]
+    }
+
+    /// The profile with the longest lease takes the most time, so the tests give it only their hardest case.
+    fn has_longest_lease(self) -> bool {
+        self.name == "economy"
+    }
+
+    /// A leader that is still valid after this time has renewed its lease.
+    fn longer_than_validity(self) -> Duration {
+        self.timing.validity() + Duration::from_secs(1)
     }
 }
 
@@ -34,136 +63,154 @@ fn distant_port(server: &Server, round_trip_ms: u64) -> Server {
     server.open_port(Distance { round_trip: Duration::from_millis(round_trip_ms), delays_handshakes: true })
 }
 
-fn profiles() -> [(&'static str, Timing); 4] {
-    [
-        ("aggressive", Timing::aggressive()),
-        ("fast", Timing::fast()),
-        ("default", Timing::default()),
-        ("economy", Timing::economy()),
-    ]
-}
-
 fn builder(endpoint: &str, table: String, timing: Timing) -> LockClientBuilder {
     let client = renewing_client(endpoint, &ShortLived::default());
     LockClient::builder(&client, table).create_table().timing(timing)
 }
 
-/// Checks that the elector leads without interruption for this time.
-async fn assert_keeps_leading(elector: &Elector, time: Duration, what: &str) {
-    let leadership = elector.leadership().unwrap_or_else(|| panic!("{what}: the elector must lead"));
-    let token = leadership.fencing_token();
-    drop(leadership);
+/// The fencing token of the elector's term, if the elector leads.
+fn current_term(elector: &Elector) -> Option<u64> {
+    elector.leadership().map(|leadership| leadership.fencing_token())
+}
+
+/// Checks that the elector's current term lasts for this time.
+async fn assert_keeps_leading(elector: &Elector, time: Duration, case: &str) {
+    let term = current_term(elector);
+    assert!(term.is_some(), "{case}: the elector must lead");
+
     let start = Instant::now();
     while start.elapsed() < time {
-        let leads = elector.leadership().is_some_and(|leadership| leadership.fencing_token() == token);
-        assert!(leads, "{what}: lost after {:?}, {:?}", start.elapsed(), elector.status().latest().last_end);
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert_eq!(
+            current_term(elector),
+            term,
+            "{case}: the term ended after {:?} with {:?}",
+            start.elapsed(),
+            elector.status().latest().last_end
+        );
+        sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Waits until one term has lasted this long. The burst of requests before may have ended a term on a busy machine.
+/// Waits until one term has lasted for this time.
 async fn wait_for_steady_leader(elector: &Elector, time: Duration) {
-    let term = || elector.leadership().map(|leadership| leadership.fencing_token());
     loop {
         elector.wait_for_leadership().await.unwrap();
-        let first = term();
-        tokio::time::sleep(time).await;
-        if first.is_some() && term() == first {
+        let term = current_term(elector);
+        sleep(time).await;
+        if term.is_some() && current_term(elector) == term {
             return;
         }
     }
 }
 
-/// Connections of earlier bursts are idle and broken. However many there are, the leader must keep its lease.
+/// A burst of requests leaves idle connections in the pool, which then break. However many such connections there are,
+/// the leader must keep its lease.
 #[test]
 fn dead_idle_connections_do_not_end_leadership() {
-    let _alone = crate::alone();
-    tokio::runtime::Runtime::new().unwrap().block_on(break_idle_connections());
-}
-
-async fn break_idle_connections() {
+    let _machine = reserve_machine();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = Server::start();
-    // One burst at a time, because an overloaded server is not what this tests.
-    let bursts = Arc::new(tokio::sync::Semaphore::new(1));
-    let all = profiles().into_iter().flat_map(|profile| [1_u32, 6, 40, 200].map(|idle| (profile, idle)));
-    // The longest lease takes the most time, so it only runs with the most connections.
-    let all = all.filter(|((name, _), idle)| *name != "economy" || *idle == 200);
-    let cases = all.map(|((name, timing), idle)| {
-        let (port, bursts) = (distant_port(&server, 20), Arc::clone(&bursts));
-        async move {
-            let locks = builder(&port.url(), format!("locks-{name}-{idle}"), timing).build().await.unwrap();
-            let running = Elector::builder(&locks, "e").start().unwrap();
-            running.elector().wait_for_leadership().await.unwrap();
-            // This many concurrent requests open as many connections.
-            let burst = bursts.acquire().await.unwrap();
-            let held = join_all((0..idle).map(|n| locks.acquire(format!("lock-{n}")).into_future())).await;
-            join_all(held.into_iter().map(|lock| lock.unwrap().release().into_future())).await;
-            drop(burst);
-            let settled = Duration::from_secs(5).min(timing.heartbeat() * 2);
-            let steady =
-                tokio::time::timeout(Duration::from_secs(60), wait_for_steady_leader(running.elector(), settled)).await;
-            steady.unwrap_or_else(|_| panic!("{name}, before: no steady leader"));
-            for _ in 0..if name == "economy" { 1 } else { 2 } {
-                Cut::Drop.apply(&port);
-                let what = format!("{name}, {idle} idle connections");
-                assert_keeps_leading(running.elector(), timing.validity() + Duration::from_secs(1), &what).await;
-            }
-            running.shutdown().await.unwrap();
+    let one_burst_at_a_time = Mutex::new(());
+
+    let mut cases = Vec::new();
+    for profile in Profile::all() {
+        let counts: &[u32] = if profile.has_longest_lease() { &[200] } else { &[1, 6, 40, 200] };
+        for &idle_connections in counts {
+            let port = distant_port(&server, 20);
+            cases.push(lead_with_dead_connections(port, profile, idle_connections, &one_burst_at_a_time));
         }
-    });
-    join_all(cases).await;
+    }
+
+    runtime.block_on(join_all(cases));
 }
 
-/// A process reads its trusted certificates once, from the environment. So this test runs in its own process.
+/// The cases share `one_burst_at_a_time`, because the test is not about an overloaded server.
+async fn lead_with_dead_connections(port: Server, profile: Profile, connections: u32, one_burst_at_a_time: &Mutex<()>) {
+    let Profile { name, timing } = profile;
+    let case = format!("{name}, {connections} idle connections");
+    let locks = builder(&port.url(), format!("locks-{name}-{connections}"), timing).build().await.unwrap();
+    let running = Elector::builder(&locks, "e").start().unwrap();
+    let elector = running.elector();
+    elector.wait_for_leadership().await.unwrap();
+
+    // Each concurrent request opens a connection.
+    let burst = one_burst_at_a_time.lock().await;
+    let held = join_all((0..connections).map(|number| locks.acquire(format!("lock-{number}")).into_future())).await;
+    join_all(held.into_iter().map(|lock| lock.unwrap().release().into_future())).await;
+    drop(burst);
+
+    // On a busy machine the burst may have ended a term.
+    let steady_time = Duration::from_secs(5).min(timing.heartbeat() * 2);
+    let steady = timeout(Duration::from_secs(60), wait_for_steady_leader(elector, steady_time)).await;
+    assert!(steady.is_ok(), "{case}: no steady leader after the burst");
+
+    let rounds = if profile.has_longest_lease() { 1 } else { 2 };
+    for _ in 0..rounds {
+        Breakage::LoseData.apply(&port);
+        assert_keeps_leading(elector, profile.longer_than_validity(), &case).await;
+    }
+    running.shutdown().await.unwrap();
+}
+
+/// A process reads its trusted certificates once, from the environment. So the elections run in a child process.
 #[test]
 fn leader_is_elected_over_slow_tls_connections() {
-    let _alone = crate::alone();
+    let _machine = reserve_machine();
     let folder = tempfile::tempdir().unwrap();
-    let trust = folder.path().join("authority.pem");
-    let child = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "connections::tls_election_subprocess", "--ignored", "--nocapture"])
-        .env("SSL_CERT_FILE", &trust)
-        .env("TLS_TEST_AUTHORITY", &trust)
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&child.stdout).into_owned() + &String::from_utf8_lossy(&child.stderr);
-    println!("{text}");
-    assert!(child.status.success() && text.contains("1 passed"), "{text}");
+    let authority = folder.path().join("authority.pem");
+    let mut command = subprocess("connections::tls_election_subprocess");
+    command.env("SSL_CERT_FILE", &authority).env("TLS_TEST_AUTHORITY", &authority);
+
+    let output = successful_output("the elections over TLS", &mut command);
+
+    println!("{output}");
+    assert_contains(output, "1 passed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "started by the test before it, in a process that trusts its certificate"]
 async fn tls_election_subprocess() {
-    let Some(trust) = std::env::var_os("TLS_TEST_AUTHORITY") else { return };
-    std::fs::write(trust, certificate()).unwrap();
-    let server = &Server::start();
-    let all = [20_u64, 100, 200, 300].into_iter().flat_map(|round_trip| {
-        let cuts = [Cut::Drop, Cut::Close];
-        profiles().into_iter().flat_map(move |profile| cuts.map(|cut| (round_trip, profile, cut)))
-    });
-    // The longest lease takes the most time, so it only runs with the longest round trip.
-    let all = all.filter(|(round_trip, (name, _), _)| *name != "economy" || *round_trip == 300);
-    let results = join_all(all.map(|(round_trip, (name, timing), cut)| async move {
-        let port = distant_port(server, round_trip);
-        let endpoint = format!("https://{}", port.address);
-        let table = format!("locks-{name}-{round_trip}-{cut:?}");
-        let what = format!("{name} at {round_trip} ms, {cut:?}");
-        let locks = builder(&endpoint, table, timing).build().await.unwrap_or_else(|error| panic!("{what}: {error}"));
-        let start = Instant::now();
-        let running = Elector::builder(&locks, "e").start().unwrap();
-        let elected = running.elector().wait_for_leadership();
-        tokio::time::timeout(timing.lease() * 2, elected)
-            .await
-            .unwrap_or_else(|_| panic!("{what}: no leader"))
-            .unwrap();
-        let took = start.elapsed();
-        assert_keeps_leading(running.elector(), timing.heartbeat().min(Duration::from_secs(2)) * 2, &what).await;
-        cut.apply(&port);
-        assert_keeps_leading(running.elector(), timing.validity() + Duration::from_secs(1), &what).await;
-        assert_eq!(running.elector().status().latest().role, Role::Leader);
-        running.shutdown().await.unwrap();
-        format!("{what}: elected after {} ms, kept", took.as_millis())
-    }))
-    .await;
-    println!("{}", results.join("\n"));
+    let Some(authority) = std::env::var_os("TLS_TEST_AUTHORITY") else { return };
+    std::fs::write(authority, certificate()).unwrap();
+    let server = Server::start();
+
+    let mut cases = Vec::new();
+    for round_trip_ms in [20, 100, 200, 300] {
+        for profile in Profile::all() {
+            if profile.has_longest_lease() && round_trip_ms != 300 {
+                continue;
+            }
+            for breakage in [Breakage::LoseData, Breakage::Close] {
+                cases.push(lead_over_tls(&server, round_trip_ms, profile, breakage));
+            }
+        }
+    }
+
+    let reports = join_all(cases).await;
+    println!("{}", reports.join("\n"));
+}
+
+/// Checks that a candidate is elected, and keeps its term when its connections break. Returns a line for the output.
+async fn lead_over_tls(server: &Server, round_trip_ms: u64, profile: Profile, breakage: Breakage) -> String {
+    let Profile { name, timing } = profile;
+    let case = format!("{name} at {round_trip_ms} ms, {breakage:?}");
+    let port = distant_port(server, round_trip_ms);
+    let endpoint = format!("https://{}", port.address);
+    let table = format!("locks-{name}-{round_trip_ms}-{breakage:?}");
+    let locks = builder(&endpoint, table, timing).build().await.expect(&case);
+
+    let start = Instant::now();
+    let running = Elector::builder(&locks, "e").start().unwrap();
+    let elector = running.elector();
+    let elected = timeout(timing.lease() * 2, elector.wait_for_leadership()).await;
+    elected.unwrap_or_else(|_| panic!("{case}: no leader within two leases")).unwrap();
+    let elected_after = start.elapsed();
+    assert_keeps_leading(elector, timing.heartbeat().min(Duration::from_secs(2)) * 2, &case).await;
+
+    breakage.apply(&port);
+
+    assert_keeps_leading(elector, profile.longer_than_validity(), &case).await;
+    assert_eq!(elector.status().latest().role, Role::Leader, "{case}");
+    running.shutdown().await.unwrap();
+    format!("{case}: elected after {} ms, kept", elected_after.as_millis())
 }

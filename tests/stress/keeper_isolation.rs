@@ -1,21 +1,29 @@
 //! User code that holds, delays or repeats calls must not delay the keeper's heartbeats or deadlines.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason, Leadership, LockClient, Role, Status, Timing};
-use futures::StreamExt;
+use dynamo_elector_rig::checks::{assert_in_range, assert_leads, assert_valid, is_update};
 use futures::executor::block_on;
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt};
+use tokio::runtime::Runtime;
 
-const TIMING: fn() -> Timing = Timing::aggressive;
+use crate::support::reserve_machine;
 
-/// A leader with its own client and keeper, and the number of its writes.
+fn timing() -> Timing {
+    Timing::aggressive()
+}
+
+/// A leader with its own client and keeper.
 struct TestLeader {
-    engine: Embedded,
+    _engine: Embedded,
     faults: Faults,
-    sent: Arc<AtomicU64>,
+    writes: Arc<AtomicU64>,
     locks: LockClient,
     elector: Elector,
     leadership: Leadership,
@@ -23,254 +31,309 @@ struct TestLeader {
 
 impl TestLeader {
     async fn new() -> Self {
-        let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
-        let sent = Arc::<AtomicU64>::default();
-        let sent_log = Arc::clone(&sent);
+        let engine = Embedded::in_memory().unwrap();
+        let faults = Faults::none();
+        let writes = Arc::<AtomicU64>::default();
+        let counter = Arc::clone(&writes);
         faults.set(move |call| {
-            if call.operation == "UpdateItem" && call.body.contains(r#""key":{"S":"e"}"#) {
-                sent_log.fetch_add(1, Ordering::SeqCst);
+            if is_update(call) && call.body.contains(r#""key":{"S":"e"}"#) {
+                counter.fetch_add(1, Ordering::SeqCst);
             }
             Fault::Deliver
         });
+
         let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
-        let locks = builder.create_table().timing(TIMING()).build().await.unwrap();
+        let locks = builder.create_table().timing(timing()).build().await.unwrap();
         let elector = Elector::builder(&locks, "e").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
-        Self { engine, faults, sent, locks, elector, leadership }
+        Self { _engine: engine, faults, writes, locks, elector, leadership }
     }
 
-    /// The term has gone on, and at least half of the heartbeats that were due in `time` were sent.
+    /// How often the keeper has written the record of the election.
+    fn writes(&self) -> u128 {
+        self.writes.load(Ordering::SeqCst).into()
+    }
+
+    /// Checks that the term continues, and that the keeper sent more than half of the heartbeats due in `time`.
     #[track_caller]
     fn assert_renewed(&self, time: Duration) {
-        assert!(self.leadership.is_valid(), "{:?}", self.leadership.end_reason());
-        let (sent, due) = (self.sent.load(Ordering::SeqCst), time.as_millis() / TIMING().heartbeat().as_millis());
-        assert!(u128::from(sent) > due / 2, "{sent} writes for {due} heartbeats");
+        assert_valid(&self.leadership);
+        let writes = self.writes();
+        let heartbeats_due = time.as_millis() / timing().heartbeat().as_millis();
+        assert!(writes > heartbeats_due / 2, "{writes} writes for {heartbeats_due} heartbeats");
     }
 }
 
-/// A way to hold a status for three leases.
-type Hold = fn(&Elector, Duration);
+/// A function that holds a status of the elector for the given time.
+type HoldStatus = fn(&Elector, Duration);
 
-fn status_in_match(elector: &Elector, time: Duration) {
+const WAYS_TO_HOLD_STATUS: [(&str, HoldStatus); 6] = [
+    ("in a match", hold_in_match),
+    ("in a variable", hold_in_variable),
+    ("across an await", hold_across_await),
+    ("in a slow predicate", hold_in_slow_predicate),
+    ("as an item of a stream", hold_as_stream_item),
+    ("in a panicking predicate", hold_in_panicking_predicate),
+];
+
+fn hold_in_match(elector: &Elector, time: Duration) {
     match elector.status().latest().role {
         Role::Leader => std::thread::sleep(time),
-        other => panic!("{other:?}"),
+        other => panic!("the elector must lead, but its role is {other:?}"),
     }
 }
 
-fn status_in_variable(elector: &Elector, time: Duration) {
+fn hold_in_variable(elector: &Elector, time: Duration) {
     let status: Arc<Status> = elector.status().latest();
     std::thread::sleep(time);
     assert_eq!(status.role, Role::Leader);
 }
 
-fn status_across_await(elector: &Elector, time: Duration) {
+fn hold_across_await(elector: &Elector, time: Duration) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let watch = elector.status();
-        let (status, clone) = (watch.latest(), watch.clone());
+        let status = watch.latest();
+        let cloned_watch = watch.clone();
+
         tokio::time::sleep(time).await;
+
         assert_eq!(status.role, Role::Leader, "a status is a snapshot");
-        assert!(clone.latest().epoch > status.epoch, "the watch shows later changes");
+        assert_in_range("the epoch of the watch's latest status", cloned_watch.latest().epoch, status.epoch + 1..);
     });
 }
 
-fn slow_predicate(elector: &Elector, time: Duration) {
+fn hold_in_slow_predicate(elector: &Elector, time: Duration) {
     let mut calls = 0;
+
     let status = block_on(elector.status().wait_for(|_| {
         calls += 1;
         std::thread::sleep(time);
         true
     }));
-    assert_eq!((status.unwrap().role, calls), (Role::Leader, 1));
+
+    assert_eq!(status.unwrap().role, Role::Leader);
+    assert_eq!(calls, 1);
 }
 
-fn stream_item(elector: &Elector, time: Duration) {
+fn hold_as_stream_item(elector: &Elector, time: Duration) {
     let mut stream = elector.status().into_stream();
-    let item = block_on(stream.next()).unwrap();
+    let status = block_on(stream.next()).unwrap();
     std::thread::sleep(time);
-    assert_eq!(item.role, Role::Leader);
+    assert_eq!(status.role, Role::Leader);
 }
 
-fn panicking_predicate(elector: &Elector, time: Duration) {
+fn hold_in_panicking_predicate(elector: &Elector, time: Duration) {
     let mut watch = elector.status();
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        block_on(watch.wait_for(|_| panic!("a panicking predicate"))).map(|_| ())
-    }));
-    assert!(result.is_err());
+
+    let result = catch_unwind(AssertUnwindSafe(|| block_on(watch.wait_for(|_| panic!("a panicking predicate")))));
+
+    assert!(result.is_err(), "the panic must reach the caller: {result:?}");
     std::thread::sleep(time);
-    assert_ne!(watch.latest().role, Role::Leader, "the watch still works");
+    assert_ne!(watch.latest().role, Role::Leader, "the watch must still show changes");
 }
 
-/// A tokio watch channel would let each of these block the keeper: no heartbeats, and no cancellation at the deadline.
+/// With a tokio watch channel, each way to hold a status would block the keeper. The keeper would then send no
+/// heartbeats, and would not cancel the work at the deadline.
 #[test]
 fn held_status_does_not_delay_heartbeats_or_cancellation() {
-    let _alone = crate::alone();
-    let holds: [Hold; 6] =
-        [status_in_match, status_in_variable, status_across_await, slow_predicate, stream_item, panicking_predicate];
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let leaders = runtime.block_on(futures::future::join_all(holds.map(|_| TestLeader::new())));
-    let healthy = TIMING().lease() * 2;
-    let holding_threads: Vec<_> = leaders
-        .iter()
-        .zip(holds)
-        .map(|(leader, hold)| {
-            let elector = leader.elector.clone();
-            std::thread::spawn(move || hold(&elector, TIMING().lease() * 3 + Duration::from_millis(500)))
-        })
-        .collect();
-    std::thread::sleep(healthy);
+    let _machine = reserve_machine();
+    let runtime = Runtime::new().unwrap();
+    let leaders = runtime.block_on(join_all(WAYS_TO_HOLD_STATUS.map(|_| TestLeader::new())));
+    let healthy_time = timing().lease() * 2;
+    let holding_time = timing().lease() * 3 + Duration::from_millis(500);
+
+    let mut holding_threads = Vec::new();
+    for (leader, (way, hold)) in leaders.iter().zip(WAYS_TO_HOLD_STATUS) {
+        let elector = leader.elector.clone();
+        holding_threads.push((way, std::thread::spawn(move || hold(&elector, holding_time))));
+    }
+
+    std::thread::sleep(healthy_time);
     for leader in &leaders {
-        leader.assert_renewed(healthy);
+        leader.assert_renewed(healthy_time);
         leader.faults.set(|_| Fault::LoseRequest);
     }
-    for (index, leader) in leaders.iter().enumerate() {
+
+    for (leader, (way, thread)) in leaders.iter().zip(&holding_threads) {
         block_on(leader.leadership.cancelled());
-        assert!(!holding_threads[index].is_finished(), "hold {index}: the token must fire while the status is held");
+        assert!(!thread.is_finished(), "the cancellation token must fire while the status is held {way}");
     }
-    holding_threads.into_iter().for_each(|thread| thread.join().unwrap());
+    for (_, thread) in holding_threads {
+        thread.join().unwrap();
+    }
 }
 
-/// Five seconds, or the number in `HOLDING_UP_SECONDS`.
-fn time() -> Duration {
-    Duration::from_secs(std::env::var("HOLDING_UP_SECONDS").map_or(5, |text| text.parse().unwrap()))
+/// How long a test repeats its calls: five seconds, or the number in `CALL_LOOP_SECONDS`.
+fn loop_time() -> Duration {
+    Duration::from_secs(std::env::var("CALL_LOOP_SECONDS").map_or(5, |text| text.parse().unwrap()))
 }
 
-/// Runs `work` repeatedly on this many threads until the time is over. Returns how often it ran.
-fn run_in_threads<F: Fn() + Send + Sync + 'static>(threads: usize, time: Duration, work: F) -> u64 {
-    let (work, stop, runs) = (Arc::new(work), Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let threads: Vec<_> = (0..threads)
-        .map(|_| {
-            let (work, stop, runs) = (Arc::clone(&work), Arc::clone(&stop), Arc::clone(&runs));
-            std::thread::spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
+/// Repeats `work` on this many threads for [`loop_time`]. Returns how often the work ran.
+fn repeat_on_threads(threads: usize, work: impl Fn() + Sync) -> u64 {
+    let time = loop_time();
+    let must_stop = AtomicBool::new(false);
+    let rounds = AtomicU64::new(0);
+
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while !must_stop.load(Ordering::Relaxed) {
                     work();
-                    runs.fetch_add(1, Ordering::Relaxed);
+                    rounds.fetch_add(1, Ordering::Relaxed);
                 }
-            })
-        })
-        .collect();
-    std::thread::sleep(time);
-    stop.store(true, Ordering::Relaxed);
-    threads.into_iter().for_each(|thread| thread.join().unwrap());
-    runs.load(Ordering::Relaxed)
+            });
+        }
+        std::thread::sleep(time);
+        must_stop.store(true, Ordering::Relaxed);
+    });
+    rounds.into_inner()
 }
 
-/// Reads of the status in a loop, from many threads, must not delay the keeper.
 #[test]
 fn concurrent_status_reads_do_not_delay_heartbeats() {
-    let _alone = crate::alone();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let busy = runtime.block_on(TestLeader::new());
-    let elector = busy.elector.clone();
-    let runs = run_in_threads(100, time(), move || {
-        let status = elector.status();
-        assert!(status.latest().is_leader(), "{:?}", status.latest());
-        assert!(elector.health().is_live, "{:?}", elector.health());
-        assert!(futures::FutureExt::now_or_never(elector.transitions().next()).is_none());
+    let _machine = reserve_machine();
+    let runtime = Runtime::new().unwrap();
+    let leader = runtime.block_on(TestLeader::new());
+    let elector = &leader.elector;
+
+    let reads = repeat_on_threads(100, || {
+        assert_leads(elector);
+        let health = elector.health();
+        assert!(health.is_live, "{health:?}");
+        let transition = elector.transitions().next().now_or_never();
+        assert!(transition.is_none(), "a steady leader has no transition: {transition:?}");
         drop(elector.leadership().unwrap());
     });
-    println!("{runs} reads");
-    busy.assert_renewed(time());
+
+    println!("{reads} reads");
+    leader.assert_renewed(loop_time());
 }
 
 /// Calls of `advertise` in a loop must not queue up ahead of the heartbeats.
 #[test]
 fn advertising_in_a_loop_does_not_end_leadership() {
-    let _alone = crate::alone();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _machine = reserve_machine();
+    let runtime = Runtime::new().unwrap();
     let leader = runtime.block_on(TestLeader::new());
-    let (leadership, count) = (Arc::new(leader.leadership), AtomicU64::new(0));
-    let (shared, writes) = (Arc::clone(&leadership), leader.sent.load(Ordering::SeqCst));
-    let runs = run_in_threads(4, time(), move || {
-        shared.advertise(format!("{}", count.fetch_add(1, Ordering::Relaxed))).unwrap();
+    let leadership = &leader.leadership;
+    let next_value = AtomicU64::new(0);
+    let writes_before = leader.writes();
+
+    let calls = repeat_on_threads(4, || {
+        leadership.advertise(next_value.fetch_add(1, Ordering::Relaxed).to_string()).unwrap();
     });
-    assert!(leadership.is_valid(), "the lease has ended: {:?}", leadership.end_reason());
+
+    assert_valid(leadership);
     assert_eq!(leadership.end_reason(), None);
-    let writes = leader.sent.load(Ordering::SeqCst) - writes;
-    let max_writes = 3 + 5 * time().as_millis() / TIMING().heartbeat().as_millis();
-    println!("{runs} calls, {writes} writes");
-    assert!(
-        runs > 10_000 && u128::from(writes) <= max_writes,
-        "{writes} writes for {runs} calls, {max_writes} at most"
-    );
-    // The last value counts, in the record and in the leader's own status.
+    let writes = leader.writes() - writes_before;
+    println!("{calls} calls, {writes} writes");
+    assert_in_range("the calls of `advertise`", calls, 10_001..);
+    // The keeper coalesces the calls into about five writes per heartbeat interval at most.
+    let max_writes = 3 + 5 * loop_time().as_millis() / timing().heartbeat().as_millis();
+    assert_in_range("the writes", writes, ..=max_writes);
+
+    // The last value reaches both the record and the leader's own status.
     leadership.advertise("the last one").unwrap();
-    std::thread::sleep(TIMING().heartbeat());
+    std::thread::sleep(timing().heartbeat());
     let record = runtime.block_on(leader.locks.get("e")).unwrap().unwrap();
     assert_eq!(record.data(), Some(&b"the last one"[..]));
-    assert_eq!(leader.elector.status().latest().leader.as_ref().unwrap().advertised_text(), Some("the last one"));
-    drop(leader.engine);
+    let status = leader.elector.status().latest();
+    assert_eq!(status.leader.as_ref().unwrap().advertised_text(), Some("the last one"));
 }
 
-/// Calls to the client, its lock and its elector in a loop, mostly without waiting for the results.
+/// Polls a call once, and then drops the call without waiting for its result.
+fn start_and_abandon(call: impl IntoFuture) {
+    drop(call.into_future().now_or_never());
+}
+
+/// Four threads call a client, its lock and its elector in a loop, mostly without waiting for the results.
 #[test]
 fn request_loops_neither_delay_heartbeats_nor_leak_memory() {
-    let _alone = crate::alone();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let busy = runtime.block_on(TestLeader::new());
-    let lock = Arc::new(runtime.block_on(async { busy.locks.acquire("job").await.unwrap() }));
-    let (locks, elector) = (busy.locks.clone(), busy.elector.clone());
-    let poll_once = |future: &mut (dyn Future<Output = ()> + Unpin)| {
-        let _ = futures::FutureExt::now_or_never(future);
-    };
-    let before = resident();
-    let runs = run_in_threads(4, time(), move || {
-        poll_once(&mut Box::pin(async { drop(locks.acquire("other").await) }));
-        poll_once(&mut Box::pin(async { drop(locks.try_acquire("other").await) }));
-        poll_once(&mut Box::pin(async { drop(locks.get("other").await) }));
-        poll_once(&mut Box::pin(async { drop(lock.heartbeat().await) }));
-        drop((lock.data(), lock.attributes()));
+    let _machine = reserve_machine();
+    let runtime = Runtime::new().unwrap();
+    let leader = runtime.block_on(TestLeader::new());
+    let TestLeader { locks, elector, .. } = &leader;
+    let lock = runtime.block_on(async { locks.acquire("job").await.unwrap() });
+    let megabytes_before = resident_megabytes();
+
+    let rounds = repeat_on_threads(4, || {
+        start_and_abandon(locks.acquire("other"));
+        start_and_abandon(locks.try_acquire("other"));
+        start_and_abandon(locks.get("other"));
+        start_and_abandon(lock.heartbeat());
+        drop(lock.data());
+        drop(lock.attributes());
         drop(elector.leadership().unwrap());
         elector.resume();
     });
-    busy.assert_renewed(time());
-    let growth = resident().saturating_sub(before);
-    assert!(growth < 100, "{growth} MB for {runs} rounds");
+    drop(lock);
+
+    leader.assert_renewed(loop_time());
+    let growth = resident_megabytes().saturating_sub(megabytes_before);
+    assert!(growth < 100, "the process grew by {growth} MB in {rounds} rounds");
 }
 
-/// Resident memory of this process, in MB.
-fn resident() -> u64 {
+/// The resident memory of this process, or 0 on a system without `/proc`.
+fn resident_megabytes() -> u64 {
+    const KILOBYTES_PER_PAGE: u64 = 4;
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4 / 1_024
+    let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
+    pages * KILOBYTES_PER_PAGE / 1_024
 }
 
-/// The keeper of a debug build can't renew all 150 leases at once. Its requests would time out, and the test would take
-/// minutes.
+const LOSSES: usize = 150;
+/// The keeper of a debug build can't renew all leases concurrently. Its requests would time out, and the test would
+/// take minutes.
 const CONCURRENT_LOSSES: usize = 15;
 
-/// The end reason must be set before the token fires, so that work can read it.
+/// What the work of a term reads immediately after its cancellation.
+#[derive(Debug)]
+struct ReasonsAtCancellation {
+    in_status: Option<EndReason>,
+    in_leadership: Option<EndReason>,
+}
+
+/// Wins the election with this name, and loses the term through `force_release`.
+async fn lose_term(locks: LockClient, election: String) -> ReasonsAtCancellation {
+    let elector = Elector::builder(&locks, election.clone()).stop_after_success(true).build().unwrap();
+    let reasons_by_term = Arc::new(Mutex::new(Vec::new()));
+
+    let work = {
+        let elector = elector.clone();
+        let reasons_by_term = Arc::clone(&reasons_by_term);
+        async move |leadership: Leadership| {
+            locks.force_release(election.clone()).await?;
+            let guarded = leadership.guard(std::future::pending::<()>()).await;
+            let in_status = elector.status().latest().last_end;
+            let in_leadership = leadership.end_reason();
+            guarded.expect_err("only the cancellation can end the guarded future");
+            reasons_by_term.lock().unwrap().push(ReasonsAtCancellation { in_status, in_leadership });
+            Ok(())
+        }
+    };
+    elector.run(work).await.unwrap();
+
+    reasons_by_term.lock().unwrap().remove(0)
+}
+
+/// The end reason must be set before the cancellation token fires, so that the work can read the reason.
 #[test]
 fn end_reason_is_set_before_cancellation() {
-    let _alone = crate::alone();
+    let _machine = reserve_machine();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
-    let results = runtime.block_on(async {
+
+    let results: Vec<_> = runtime.block_on(async {
         let engine = Embedded::in_memory().unwrap();
-        let locks = LockClient::embedded(&engine, "locks").timing(TIMING()).build().await.unwrap();
-        let losses = (0..150).map(|number| {
-            let locks = locks.clone();
-            tokio::spawn(async move {
-                let elector = Elector::builder(&locks, format!("e-{number}")).stop_after_success(true).build().unwrap();
-                let (status_source, results) = (elector.clone(), Arc::new(Mutex::new(Vec::new())));
-                let (results_log, name) = (Arc::clone(&results), format!("e-{number}"));
-                let work = elector.run(async move |leadership| {
-                    locks.force_release(name.clone()).await?;
-                    let work = leadership.guard(std::future::pending::<()>()).await;
-                    let reasons = (status_source.status().latest().last_end, leadership.end_reason());
-                    results_log.lock().unwrap().push((reasons, work.unwrap_err().to_string()));
-                    Ok(())
-                });
-                work.await.unwrap();
-                results.lock().unwrap().remove(0)
-            })
-        });
-        futures::stream::iter(losses).buffer_unordered(CONCURRENT_LOSSES).collect::<Vec<_>>().await
+        let locks = LockClient::embedded(&engine, "locks").timing(timing()).build().await.unwrap();
+        let losses = (0..LOSSES).map(|number| tokio::spawn(lose_term(locks.clone(), format!("e-{number}"))));
+        futures::stream::iter(losses).buffer_unordered(CONCURRENT_LOSSES).collect().await
     });
-    let results: Vec<_> = results.into_iter().map(Result::unwrap).collect();
-    // The reason itself does not matter: on a slow machine the deadline may come first.
-    let is_consistent = |is_consistent: &(Option<EndReason>, Option<EndReason>)| {
-        is_consistent.0.is_some_and(EndReason::is_forced) && is_consistent.0 == is_consistent.1
-    };
-    let wrong: Vec<_> = results.iter().filter(|(reasons, _)| !is_consistent(reasons)).collect();
-    assert!(wrong.is_empty(), "{} of {} losses: {:?}", wrong.len(), results.len(), wrong[0]);
+
+    for result in results {
+        let reasons = result.unwrap();
+        // Any forced reason passes, because on a slow machine the deadline may come before the forced release.
+        assert!(reasons.in_status.is_some_and(EndReason::is_forced), "{reasons:?}");
+        assert_eq!(reasons.in_leadership, reasons.in_status);
+    }
 }

@@ -8,11 +8,4 @@ mod chaos;
 mod connections;
 mod credentials;
 mod keeper_isolation;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Held by tests that load the machine and by tests that measure it, so that one of them runs at a time.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-}
+mod support;

@@ -1,4 +1,4 @@
-//! Checks what the replicas and the table have recorded.
+//! Checks what the replicas and the table have recorded. All times are in nanoseconds.
 
 mod failover;
 mod thaw;
@@ -12,110 +12,138 @@ use thaw::Thaw;
 
 use super::evidence::Evidence;
 use super::jobs::JobVerdict;
-use super::journal::{Belief, Event, nanos};
+use super::journal::{Belief, Event, Process, nanos};
 use super::tables::Effect;
 
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
-    /// Violations. There must be none.
+    /// A message for each violation. A run passes only if there is none.
     pub(crate) failures: Vec<String>,
     pub(crate) terms: usize,
     /// The total time for which processes certainly led.
-    pub(crate) led: u64,
+    pub(crate) time_led: u64,
     pub(crate) overlaps: usize,
     /// The shortest time from the end of one belief to the beginning of the next.
     pub(crate) smallest_gap: Option<u64>,
-    /// Fenced writes that the table accepted, refused, and accepted although it had accepted a higher token before.
-    pub(crate) applied: usize,
-    pub(crate) refused: usize,
-    pub(crate) stale: usize,
-    /// The same writes without a fence.
-    pub(crate) plain_applied: usize,
-    pub(crate) plain_stale: usize,
-    /// Why terms ended.
-    pub(crate) reasons: BTreeMap<String, usize>,
-    /// Leaders that were stopped for a lease or more, and what those did whose term had not ended before.
+    pub(crate) fenced: WriteCounts,
+    /// Each fenced write has a copy without a fence, which shows what the fence prevents.
+    pub(crate) unfenced: WriteCounts,
+    /// How many terms ended for each reason.
+    pub(crate) end_reasons: BTreeMap<String, usize>,
+    /// The number of leaders that were stopped for a lease or more, before their term had ended.
     pub(crate) frozen: usize,
+    /// One entry for each frozen leader that noticed its loss at the first check.
     pub(crate) thaws: Vec<Thaw>,
     pub(crate) failovers: Vec<Failover>,
     pub(crate) jobs: Vec<JobVerdict>,
-    /// The median round trip of a write.
-    pub(crate) round_trip: u64,
+}
+
+/// What the table did with the leaders' writes to one item.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct WriteCounts {
+    pub(crate) accepted: usize,
+    pub(crate) refused: usize,
+    /// Writes that the table accepted after a write with a higher fencing token.
+    pub(crate) stale: usize,
 }
 
 pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let mut verdict = Verdict::default();
-    exclusion(evidence, &mut verdict);
-    effects(&evidence.effects, &mut verdict);
-    (verdict.frozen, verdict.thaws) = thaw::judge(evidence, &mut verdict.failures);
-    let mut trips = Vec::new();
+    judge_exclusion(evidence, &mut verdict);
+    judge_effects(&evidence.effects, &mut verdict);
+
+    let frozen_leaders = thaw::judge(evidence, &mut verdict.failures);
+    verdict.frozen = frozen_leaders.count;
+    verdict.thaws = frozen_leaders.thaws;
+
     for event in evidence.events.values().flatten() {
-        match event {
-            Event::Ended { reason, .. } => *verdict.reasons.entry(reason.clone()).or_default() += 1,
-            Event::Effect { sent, done, outcome, .. } if outcome == "applied" => trips.push(done - sent),
-            _ => {}
+        if let Event::Ended { reason, .. } = event {
+            *verdict.end_reasons.entry(reason.clone()).or_default() += 1;
         }
     }
-    trips.sort_unstable();
-    verdict.round_trip = trips.get(trips.len() / 2).copied().unwrap_or(0);
-    verdict.failovers = failover::all(evidence);
+
     let timing = Timing::aggressive();
-    let worst = nanos(timing.lease() + timing.poll()) + 2 * verdict.round_trip;
-    failover::judge(&verdict.failovers, worst, &mut verdict.failures);
+    let worst_failover = nanos(timing.lease() + timing.poll()) + 2 * median_round_trip(evidence);
+    verdict.failovers = failover::find_all(evidence);
+    failover::judge(&verdict.failovers, worst_failover, &mut verdict.failures);
+
     if verdict.terms == 0 {
         verdict.failures.push("there was no leader, so nothing was checked".to_owned());
     }
-    if verdict.applied == 0 {
-        verdict.failures.push("no effect was applied, so nothing was checked".to_owned());
+    if verdict.fenced.accepted == 0 {
+        verdict.failures.push("no effect was accepted, so nothing was checked".to_owned());
     }
     verdict
 }
 
-/// I1, I2: beliefs never overlap, and later ones have larger tokens.
-fn exclusion(evidence: &Evidence, verdict: &mut Verdict) {
+/// The median round trip of the accepted fenced writes, or 0 if there are none.
+fn median_round_trip(evidence: &Evidence) -> u64 {
+    let mut round_trips = Vec::new();
+    for event in evidence.events.values().flatten() {
+        if let Event::Effect { sent, answered, outcome, .. } = event
+            && outcome == "accepted"
+        {
+            round_trips.push(answered - sent);
+        }
+    }
+
+    round_trips.sort_unstable();
+    round_trips.get(round_trips.len() / 2).copied().unwrap_or(0)
+}
+
+/// I1, I2: beliefs never overlap, and a later belief has a higher fencing token.
+fn judge_exclusion(evidence: &Evidence, verdict: &mut Verdict) {
     let mut beliefs = evidence.beliefs.clone();
     beliefs.sort_unstable_by_key(|belief| belief.from);
-    // A belief includes its last moment.
-    let hold = |belief: &Belief| Hold {
-        holder: belief.process,
-        token: Some(belief.token),
-        from: belief.from,
-        until: belief.until + 1,
-    };
-    for violation in violations(&beliefs.iter().map(hold).collect::<Vec<_>>()) {
-        verdict.overlaps += usize::from(matches!(violation, Violation::Overlap(_)));
+
+    let holds: Vec<_> = beliefs.iter().map(hold_of).collect();
+    for violation in violations(&holds) {
+        if matches!(violation, Violation::Overlap(_)) {
+            verdict.overlaps += 1;
+        }
         verdict.failures.push(violation.to_string());
     }
-    verdict.terms = beliefs.iter().map(|belief| belief.token).collect::<BTreeSet<_>>().len();
-    verdict.led = beliefs.iter().map(|belief| belief.until.saturating_sub(belief.from)).sum();
+
+    let fencing_tokens: BTreeSet<u64> = beliefs.iter().map(|belief| belief.fencing_token).collect();
+    verdict.terms = fencing_tokens.len();
+    verdict.time_led = beliefs.iter().map(|belief| belief.until.saturating_sub(belief.from)).sum();
     verdict.smallest_gap = beliefs.windows(2).map(|pair| pair[1].from.saturating_sub(pair[0].until)).min();
 }
 
-/// I4: the table accepts no fenced effect after one of a later term.
-fn effects(effects: &[Effect], verdict: &mut Verdict) {
-    let (mut fenced, mut plain) = (0, 0);
+/// A belief includes its last moment, but a hold does not.
+fn hold_of(belief: &Belief) -> Hold<Process> {
+    Hold { holder: belief.process, token: Some(belief.fencing_token), from: belief.from, until: belief.until + 1 }
+}
+
+/// I4: the table accepts no fenced write after a write of a later term, and refuses no other write.
+fn judge_effects(effects: &[Effect], verdict: &mut Verdict) {
+    let mut highest_fenced = 0;
+    let mut highest_unfenced = 0;
+
     for effect in effects {
-        let newest = if effect.fenced { &mut fenced } else { &mut plain };
-        let stale = effect.token < *newest;
-        match (effect.fenced, effect.accepted) {
-            (true, false) => verdict.refused += 1,
-            (true, true) => verdict.applied += 1,
-            (false, true) => verdict.plain_applied += 1,
-            (false, false) => verdict.failures.push(format!("a write without a fence was refused: {effect:?}")),
-        }
-        if effect.accepted && stale {
-            if effect.fenced {
-                verdict.stale += 1;
-                verdict.failures.push(format!("a stale effect was accepted after one of term {newest}: {effect:?}"));
-            } else {
-                verdict.plain_stale += 1;
+        let counts = if effect.is_fenced { &mut verdict.fenced } else { &mut verdict.unfenced };
+        let highest = if effect.is_fenced { &mut highest_fenced } else { &mut highest_unfenced };
+        let is_stale = effect.fencing_token < *highest;
+
+        if !effect.is_accepted {
+            counts.refused += 1;
+            if !effect.is_fenced {
+                verdict.failures.push(format!("a write without a fence was refused: {effect:?}"));
             }
+            if !is_stale {
+                verdict.failures.push(format!("a current effect was refused: {effect:?}"));
+            }
+            continue;
         }
-        if effect.accepted {
-            *newest = effect.token.max(*newest);
-        } else if !stale {
-            verdict.failures.push(format!("a current effect was refused: {effect:?}"));
+
+        counts.accepted += 1;
+        if is_stale {
+            counts.stale += 1;
         }
+        if is_stale && effect.is_fenced {
+            verdict.failures.push(format!("a stale effect was accepted after an effect of term {highest}: {effect:?}"));
+        }
+        *highest = effect.fencing_token.max(*highest);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::faults::InjectedFault;
-use super::journal::{Belief, Event, Process, beliefs, events};
+use super::journal::{Belief, Event, Process, parse_beliefs, parse_events};
 use super::tables::Effect;
 
 #[derive(Debug, Default)]
@@ -12,7 +12,7 @@ pub(crate) struct Evidence {
     pub(crate) beliefs: Vec<Belief>,
     pub(crate) events: BTreeMap<Process, Vec<Event>>,
     pub(crate) faults: Vec<InjectedFault>,
-    /// In the order in which the table accepted or refused them.
+    /// The writes of the leaders, in the order in which the table accepted or refused them.
     pub(crate) effects: Vec<Effect>,
 }
 
@@ -21,9 +21,9 @@ impl Evidence {
         let mut evidence = Self { faults, effects, ..Self::default() };
         for process in processes {
             // A process that was killed before it began has no journal.
-            let text = |kind| std::fs::read_to_string(process.file(folder, kind)).unwrap_or_default();
-            evidence.beliefs.extend(beliefs(&text("beliefs"), *process));
-            evidence.events.insert(*process, events(&text("events")));
+            let text = |extension| std::fs::read_to_string(process.file(folder, extension)).unwrap_or_default();
+            evidence.beliefs.extend(parse_beliefs(&text("beliefs"), *process));
+            evidence.events.insert(*process, parse_events(&text("events")));
         }
         evidence
     }

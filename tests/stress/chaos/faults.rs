@@ -8,13 +8,19 @@ use fastrand::Rng;
 
 use super::journal::Process;
 
+/// The share of faults that follow the previous fault within 2 s, while the previous fault may still last.
+const OVERLAPPING_SHARE: f64 = 0.25;
+/// The share of faults that hit the leader. The other faults hit a random replica.
+const LEADER_SHARE: f64 = 0.8;
+
+/// [`Kind::description`] says what each fault does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Kind {
     Kill,
     Terminate,
     Stop,
     StopTwoLeases,
-    Cut,
+    Disconnect,
     LoseRequests,
     LoseResponses,
     HalfOpen,
@@ -22,18 +28,18 @@ pub(crate) enum Kind {
     ResetStorm,
     ResetRequests,
     Starve,
-    /// Not drawn. It has its own test.
-    Double,
+    /// Random runs never draw this fault, which has a test of its own.
+    StopAndReplace,
 }
 
 impl Kind {
-    /// All kinds, each with its share of a hundred.
-    pub(crate) const ALL: [(Self, u32); 12] = [
+    /// The kinds of random faults, each with its probability in percent.
+    pub(crate) const PERCENTAGES: [(Self, u32); 12] = [
         (Self::Kill, 24),
         (Self::Terminate, 11),
         (Self::Stop, 12),
         (Self::StopTwoLeases, 12),
-        (Self::Cut, 9),
+        (Self::Disconnect, 9),
         (Self::LoseRequests, 6),
         (Self::LoseResponses, 6),
         (Self::HalfOpen, 5),
@@ -43,13 +49,25 @@ impl Kind {
         (Self::Starve, 3),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    fn draw(rng: &mut Rng) -> Self {
+        let total = Self::PERCENTAGES.iter().map(|(_, percentage)| percentage).sum();
+        let mut number = rng.u32(0..total);
+        for (kind, percentage) in Self::PERCENTAGES {
+            if number < percentage {
+                return kind;
+            }
+            number -= percentage;
+        }
+        unreachable!("the number is below the total")
+    }
+
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Kill => "killed (SIGKILL), restarted with the same owner name",
             Self::Terminate => "terminated (SIGTERM), restarted with the same owner name",
             Self::Stop => "stopped (SIGSTOP) for 0.3 to 2.5 leases, continued",
             Self::StopTwoLeases => "stopped (SIGSTOP) for 2 leases, continued",
-            Self::Cut => "cut off: connections reset, new ones too",
+            Self::Disconnect => "cut off: connections reset, new ones too",
             Self::LoseRequests => "requests lost, connections open",
             Self::LoseResponses => "requests delivered, responses lost",
             Self::HalfOpen => "requests and responses lost, connections open",
@@ -57,7 +75,7 @@ impl Kind {
             Self::ResetStorm => "each connection reset within 300 ms",
             Self::ResetRequests => "connections reset in a request, or before its response",
             Self::Starve => "processors taken by busy processes",
-            Self::Double => "stopped (SIGSTOP), and continued beside its successor with the same owner name",
+            Self::StopAndReplace => "stopped (SIGSTOP), and continued beside its successor with the same owner name",
         }
     }
 }
@@ -68,35 +86,37 @@ pub(crate) struct Plan {
     pub(crate) kind: Kind,
     /// The time since the previous fault, or since the start.
     pub(crate) after: Duration,
-    /// How long it lasts. For a process that ends: how long until it is restarted.
+    /// How long the fault lasts. If the fault ends a process, this is the time until the restart.
     pub(crate) duration: Duration,
-    /// Hits the current leader, otherwise `replica`.
-    pub(crate) leader: bool,
+    pub(crate) hits_leader: bool,
+    /// The replica that the fault hits if `hits_leader` is false, or if there is no leader.
     pub(crate) replica: usize,
     /// What happens to the network of the replica.
     pub(crate) network: Faults,
-    /// The number of busy processes per processor.
-    pub(crate) burners: usize,
+    /// Only [`Kind::Starve`] starts busy processes.
+    pub(crate) busy_processes_per_processor: usize,
 }
 
 impl Plan {
-    pub(crate) fn at_leader(kind: Kind, after: Duration, duration: Duration) -> Self {
-        let resets = if kind == Kind::Cut { Resets::AtOnce } else { Resets::Never };
-        let network = Faults { resets, ..Faults::default() };
-        Self { kind, after, duration, leader: true, replica: 0, network, burners: 0 }
+    /// A fault of the leader. The caller sets `after` and `duration`.
+    pub(crate) fn at_leader(kind: Kind) -> Self {
+        let resets = if kind == Kind::Disconnect { Resets::AtOnce } else { Resets::Never };
+        Self {
+            kind,
+            after: Duration::ZERO,
+            duration: Duration::ZERO,
+            hits_leader: true,
+            replica: 0,
+            network: Faults { resets, ..Faults::default() },
+            busy_processes_per_processor: 0,
+        }
     }
 
-    /// Draws a fault of at most 7.5 s, 8 to 16 s after the previous one. A quarter follow within 2 s, while the
-    /// previous one may still last.
+    /// Draws a fault that lasts at most 7.5 s. Most faults begin 8 to 16 s after the previous fault.
     pub(crate) fn draw(rng: &mut Rng, replicas: usize) -> Self {
+        let kind = Kind::draw(rng);
+
         let lease = Timing::aggressive().lease();
-        let mut number = rng.u32(0..Kind::ALL.iter().map(|(_, share)| share).sum());
-        let kind_and_share = Kind::ALL.iter().find(|(_, share)| {
-            let is_hit = number < *share;
-            number = number.saturating_sub(*share);
-            is_hit
-        });
-        let kind = kind_and_share.unwrap().0;
         let fraction = rng.f64();
         let duration = match kind {
             Kind::Kill | Kind::Terminate => Duration::from_secs(2).mul_f64(fraction),
@@ -104,27 +124,29 @@ impl Plan {
             Kind::Starve => Duration::from_secs(2) + Duration::from_secs(4).mul_f64(fraction),
             _ => lease.mul_f64(0.3 + 2.2 * fraction),
         };
+
         let delay = Duration::from_millis(rng.u64(50..1500));
-        let none = Faults::default();
+        let healthy = Faults::default();
         let network = match kind {
-            Kind::Cut => Faults { resets: Resets::AtOnce, ..none },
-            Kind::LoseRequests => Faults { request_loss: 1.0, ..none },
-            Kind::LoseResponses => Faults { response_loss: 1.0, ..none },
-            Kind::HalfOpen => Faults { cut: true, ..none },
-            Kind::Slow => Faults { request_delay: delay, response_delay: delay, trickles: rng.bool(), ..none },
-            Kind::ResetStorm => Faults { resets: Resets::Within(Duration::from_millis(300)), ..none },
-            Kind::ResetRequests => Faults { resets: Resets::InRequests, ..none },
-            _ => none,
+            Kind::Disconnect => Faults { resets: Resets::AtOnce, ..healthy },
+            Kind::LoseRequests => Faults { request_loss: 1.0, ..healthy },
+            Kind::LoseResponses => Faults { response_loss: 1.0, ..healthy },
+            Kind::HalfOpen => Faults { cut: true, ..healthy },
+            Kind::Slow => Faults { request_delay: delay, response_delay: delay, trickles: rng.bool(), ..healthy },
+            Kind::ResetStorm => Faults { resets: Resets::Within(Duration::from_millis(300)), ..healthy },
+            Kind::ResetRequests => Faults { resets: Resets::InRequests, ..healthy },
+            _ => healthy,
         };
-        let after = if rng.f64() < 0.25 { rng.u64(200..2_000) } else { rng.u64(8_000..16_000) };
+
+        let after_ms = if rng.f64() < OVERLAPPING_SHARE { rng.u64(200..2_000) } else { rng.u64(8_000..16_000) };
         Self {
             kind,
-            after: Duration::from_millis(after),
+            after: Duration::from_millis(after_ms),
             duration,
-            leader: rng.f64() < 0.8,
+            hits_leader: rng.f64() < LEADER_SHARE,
             replica: rng.usize(0..replicas),
             network,
-            burners: rng.usize(1..=3),
+            busy_processes_per_processor: rng.usize(1..=3),
         }
     }
 }
@@ -133,11 +155,11 @@ impl Plan {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct InjectedFault {
     pub(crate) kind: Kind,
-    /// `None` if it affects all replicas.
+    /// The process that the fault hit, or `None` if the fault affects all replicas.
     pub(crate) process: Option<Process>,
-    /// The token of the target's term, if it led at that moment.
-    pub(crate) led: Option<u64>,
+    /// The fencing token of the process's term, if the process led at that moment.
+    pub(crate) term: Option<u64>,
     pub(crate) at: u64,
-    /// When it ended. For a process that ended: when its successor was started.
+    /// When the fault ended. If the fault ended a process, this is the time of the restart.
     pub(crate) until: Option<u64>,
 }

@@ -9,43 +9,52 @@ use dynamo_elector::{Elector, LockClient};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::client;
 
-use super::journal::{Event, Journal, Process};
-use super::tables::{ELECTION, LOCKS};
+use super::journal::{Event, JobRun, Journal, Process};
+use super::tables::{ELECTION, LOCKS_TABLE};
 
-const SECOND: Duration = Duration::from_secs(1);
-/// Repeats no run.
-const CAREFUL: &str = "each-second";
-/// Repeats interrupted runs.
-const REPEATED: &str = "each-five-seconds";
+/// The job that repeats no run.
+const AT_MOST_ONCE_JOB: &str = "each-second";
+const AT_MOST_ONCE_PERIOD: Duration = Duration::from_secs(1);
+/// The job that repeats interrupted runs.
+const AT_LEAST_ONCE_JOB: &str = "each-five-seconds";
+const AT_LEAST_ONCE_PERIOD: Duration = Duration::from_secs(5);
+
+/// The first leader may skip this many occurrences before its first run. The job's record counts them.
+const MAX_SKIPPED_BEFORE_FIRST_RUN: u64 = 15;
 
 pub(crate) fn schedule(elector: &Elector, journal: &Arc<Journal>, process: Process) -> Schedule {
-    // Up to ten seconds ahead of the host.
-    let ahead = SECOND * u32::try_from((process.replica * 7 + process.number * 3) % 11).unwrap();
-    let work = || {
+    // The replica's wall clock is 0 to 10 s ahead of the host's, and changes with each restart.
+    let seconds_ahead = (process.replica * 7 + process.number * 3) % 11;
+    let new_work = || {
         let journal = Arc::clone(journal);
         move |run: Run| {
-            let due = run.scheduled_at().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-            let job = run.id().split('@').next().unwrap().to_owned();
-            let (token, attempt) = (run.fencing_token(), run.attempt());
-            journal.record(&Event::Run { token, at: now(), job, due, attempt }.to_string());
+            record_start(&journal, &run);
             async {
                 tokio::time::sleep(Duration::from_millis(fastrand::u64(1..300))).await;
                 Ok(())
             }
         }
     };
-    let everything = CatchUp::All { within: Duration::MAX, at_most: 1_000 };
+
+    let catch_up = CatchUp::All { within: Duration::MAX, at_most: 1_000 };
     Schedule::builder(elector)
-        .clock_ahead(ahead)
-        .job(Job::every(CAREFUL, SECOND).at_most_once().catch_up(everything), work())
-        .job(Job::every(REPEATED, SECOND * 5).at_least_once().catch_up(everything), work())
+        .clock_ahead(Duration::from_secs(seconds_ahead as u64))
+        .job(Job::every(AT_MOST_ONCE_JOB, AT_MOST_ONCE_PERIOD).at_most_once().catch_up(catch_up), new_work())
+        .job(Job::every(AT_LEAST_ONCE_JOB, AT_LEAST_ONCE_PERIOD).at_least_once().catch_up(catch_up), new_work())
         .build()
         .unwrap()
 }
 
-/// The records of the jobs, after all replicas have stopped.
+fn record_start(journal: &Journal, run: &Run) {
+    let due = run.scheduled_at().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let job = run.id().split('@').next().unwrap().to_owned();
+    let start = JobRun { at: now(), fencing_token: run.fencing_token(), job, due, attempt: run.attempt() };
+    journal.record(&Event::Run(start));
+}
+
+/// Reads the records of the jobs from the table.
 pub(crate) async fn statuses(endpoint: &str) -> Vec<JobStatus> {
-    let locks = LockClient::builder(&client(endpoint), LOCKS).build().await.unwrap();
+    let locks = LockClient::builder(&client(endpoint), LOCKS_TABLE).build().await.unwrap();
     ScheduleAdmin::new(&locks, ELECTION).unwrap().jobs().await.unwrap()
 }
 
@@ -53,14 +62,16 @@ pub(crate) async fn statuses(endpoint: &str) -> Vec<JobStatus> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobVerdict {
     pub(crate) job: String,
-    /// Between the first and the last one that ran.
+    /// The number of occurrences from the first that ran to the last that ran.
     pub(crate) due: u64,
     pub(crate) started: usize,
-    /// Against the policy of the job.
+    /// Occurrences that started again although the job's policy forbids it.
     pub(crate) twice: usize,
+    /// Runs that were not the first of their occurrence.
     pub(crate) repeated: usize,
-    /// As the record of the job reports.
+    /// Occurrences that the job's record reports as missed.
     pub(crate) missed: u64,
+    /// Occurrences that the job's record does not count at all.
     pub(crate) unreported: u64,
 }
 
@@ -70,48 +81,57 @@ pub(crate) fn judge<'a>(
     statuses: &[JobStatus],
     failures: &mut Vec<String>,
 ) -> Vec<JobVerdict> {
-    let mut runs: Vec<(u64, u64, String, u64, u32)> = events
-        .filter_map(|event| match event {
-            Event::Run { token, at, job, due, attempt } => Some((*at, *token, job.clone(), *due, *attempt)),
-            _ => None,
-        })
-        .collect();
-    runs.sort_unstable();
-    for pair in runs.windows(2) {
-        if pair[1].1 < pair[0].1 {
-            failures.push(format!("a deposed leader has started a run: {:?} after {:?}", pair[1], pair[0]));
+    let mut runs = Vec::new();
+    for event in events {
+        if let Event::Run(run) = event {
+            runs.push(run);
         }
     }
-    let verdict = |status: &JobStatus| {
-        let mut attempts: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
-        for (.., due, attempt) in runs.iter().filter(|(_, _, job, ..)| *job == status.name) {
-            attempts.entry(*due).or_default().push(*attempt);
+    runs.sort_unstable();
+
+    for (earlier, later) in runs.iter().zip(runs.iter().skip(1)) {
+        if later.fencing_token < earlier.fencing_token {
+            failures.push(format!("a deposed leader has started a run: {later:?} after {earlier:?}"));
         }
-        let is_wrong = |attempts: &Vec<u32>| match status.name == CAREFUL {
-            true => attempts.len() > 1,
-            false => !attempts.is_sorted_by(|one, other| one < other),
-        };
-        let twice: Vec<_> = attempts.iter().filter(|(_, attempts)| is_wrong(attempts)).collect();
-        let period = if status.name == CAREFUL { 1 } else { 5 };
-        let (first, last) = (attempts.keys().next().copied(), attempts.keys().next_back().copied());
-        let due = last.zip(first).map_or(0, |(last, first)| (last - first) / period + 1);
-        let reported = status.runs + status.open.len() as u64 + status.missed;
-        if !twice.is_empty() {
-            failures.push(format!("{} started occurrences twice: {twice:?}", status.name));
-        }
-        // The first leader may have left some out before its first run.
-        if reported < due || reported > due + 15 {
-            failures.push(format!("{} had {due} occurrences, and {reported} are reported: {status:?}", status.name));
-        }
-        JobVerdict {
-            job: status.name.clone(),
-            due,
-            started: attempts.len(),
-            twice: twice.len(),
-            repeated: attempts.values().map(|attempts| attempts.len() - 1).sum(),
-            missed: status.missed,
-            unreported: due.saturating_sub(reported),
-        }
+    }
+
+    statuses.iter().map(|status| judge_job(status, &runs, failures)).collect()
+}
+
+/// `runs` has the runs of all jobs, in the order of their start.
+fn judge_job(status: &JobStatus, runs: &[&JobRun], failures: &mut Vec<String>) -> JobVerdict {
+    let job = status.name.clone();
+    let is_at_most_once = job == AT_MOST_ONCE_JOB;
+    let mut attempts_by_occurrence: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+    for run in runs.iter().filter(|run| run.job == job) {
+        attempts_by_occurrence.entry(run.due).or_default().push(run.attempt);
+    }
+
+    let breaks_policy = |attempts: &[u32]| {
+        if is_at_most_once { attempts.len() > 1 } else { !attempts.is_sorted_by(|earlier, later| earlier < later) }
     };
-    statuses.iter().map(verdict).collect()
+    let started_twice: Vec<_> = attempts_by_occurrence.iter().filter(|(_, attempts)| breaks_policy(attempts)).collect();
+    if !started_twice.is_empty() {
+        failures.push(format!("{job} started occurrences twice: {started_twice:?}"));
+    }
+
+    let period = if is_at_most_once { AT_MOST_ONCE_PERIOD } else { AT_LEAST_ONCE_PERIOD };
+    let due = match (attempts_by_occurrence.keys().min(), attempts_by_occurrence.keys().max()) {
+        (Some(first), Some(last)) => (last - first) / period.as_secs() + 1,
+        _ => 0,
+    };
+    let reported = status.runs + status.open.len() as u64 + status.missed;
+    if !(due..=due + MAX_SKIPPED_BEFORE_FIRST_RUN).contains(&reported) {
+        failures.push(format!("{job} had {due} occurrences, and {reported} are reported: {status:?}"));
+    }
+
+    JobVerdict {
+        job,
+        due,
+        started: attempts_by_occurrence.len(),
+        twice: started_twice.len(),
+        repeated: attempts_by_occurrence.values().map(|attempts| attempts.len() - 1).sum(),
+        missed: status.missed,
+        unreported: due.saturating_sub(reported),
+    }
 }

@@ -1,4 +1,4 @@
-//! One replica: a process that campaigns, writes effects while it leads, and records what it believes.
+//! One replica: a process that campaigns, writes effects while it leads, and records when it believes that it leads.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
 use aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::{Elector, Fence, Leadership, LeadershipView, LockClient, Timing, WorkResult};
+use dynamo_elector::{Elector, EndReason, Fence, Leadership, LeadershipView, LockClient, Timing, WorkResult};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::{client, config, permanent};
 use rustix::process::Signal;
@@ -20,27 +20,28 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::jobs;
-use super::journal::{Event, Journal, Process};
-use super::tables::{EFFECTS, ELECTION, FENCED, LOCKS, PLAIN};
+use super::journal::{Check, Event, Journal, MILLISECOND, Process};
+use super::tables::{EFFECTS_TABLE, ELECTION, FENCED_KEY, LOCKS_TABLE, UNFENCED_KEY};
 
-pub(crate) const ROLE_VARIABLE: &str = "CHAOS_PART";
-pub(crate) const ENDPOINT: &str = "CHAOS_ENDPOINT";
-pub(crate) const REPLICA: &str = "CHAOS_REPLICA";
-pub(crate) const PROCESS_NUMBER: &str = "CHAOS_LIFE";
-pub(crate) const JOURNALS: &str = "CHAOS_JOURNALS";
+pub(crate) const ENDPOINT_VARIABLE: &str = "CHAOS_ENDPOINT";
+pub(crate) const REPLICA_VARIABLE: &str = "CHAOS_REPLICA";
+pub(crate) const PROCESS_NUMBER_VARIABLE: &str = "CHAOS_PROCESS_NUMBER";
+pub(crate) const JOURNALS_VARIABLE: &str = "CHAOS_JOURNALS";
 
 /// The interval between two checks of the leadership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// After a longer pause between two checks, the result of the next one is recorded.
-const PAUSE: u64 = 50_000_000;
+/// If the checking thread does not run for longer than this, the journal gets the result of the next check.
+const LONG_PAUSE: u64 = 50 * MILLISECOND;
 /// The limit of effects in flight, so that they do not pile up if the network loses everything.
 const MAX_IN_FLIGHT: usize = 64;
-/// The share of effects that are sent late, long after the check of the leadership.
+/// The share of effects that are sent late, up to two leases after the check of the leadership.
 const LATE_SHARE: f64 = 0.15;
 
 /// Ends this process when its parent ends or is killed, even if this process is stopped.
 pub(crate) fn die_with_parent() {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).unwrap();
+
+    // The parent may have ended already. Its end closes the standard input.
     std::thread::spawn(|| {
         let mut input = std::io::stdin();
         while matches!(input.read(&mut [0; 16]), Ok(1..)) {}
@@ -48,28 +49,37 @@ pub(crate) fn die_with_parent() {
     });
 }
 
-pub(crate) fn run() {
+/// Campaigns until SIGTERM, and then exits the process.
+pub(crate) fn run() -> ! {
     let variable = |name: &str| std::env::var(name).unwrap();
-    let process =
-        Process { replica: variable(REPLICA).parse().unwrap(), number: variable(PROCESS_NUMBER).parse().unwrap() };
-    let endpoint = variable(ENDPOINT);
+    let process = Process {
+        replica: variable(REPLICA_VARIABLE).parse().unwrap(),
+        number: variable(PROCESS_NUMBER_VARIABLE).parse().unwrap(),
+    };
+    let endpoint = variable(ENDPOINT_VARIABLE);
+    let journals = PathBuf::from(variable(JOURNALS_VARIABLE));
+
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        let builder = LockClient::builder(&client(&endpoint), LOCKS).owner(format!("replica-{}", process.replica));
+        let builder =
+            LockClient::builder(&client(&endpoint), LOCKS_TABLE).owner(format!("replica-{}", process.replica));
         let locks = builder.timing(Timing::aggressive()).build().await.unwrap();
         let elector = Elector::builder(&locks, ELECTION).build().unwrap();
         elector.shutdown_on_signal().unwrap();
-        // From here on a signal leads to a regular shutdown. The existence of the journal shows that.
-        let journal = Arc::new(Journal::create(&PathBuf::from(variable(JOURNALS)), process));
-        let (elector_of_checks, journal_of_checks) = (elector.clone(), Arc::clone(&journal));
-        let is_over = Arc::new(AtomicBool::new(false));
-        let is_over_for_checks = Arc::clone(&is_over);
-        let handle = Handle::current();
-        let checks = std::thread::spawn(move || {
-            record_beliefs(&elector_of_checks, &journal_of_checks, &is_over_for_checks, &handle);
+        // The journal's existence tells the parent that a signal leads to a graceful shutdown.
+        let journal = Arc::new(Journal::create(&journals, process));
+
+        let has_shut_down = Arc::new(AtomicBool::new(false));
+        let checking_thread = std::thread::spawn({
+            let elector = elector.clone();
+            let journal = Arc::clone(&journal);
+            let has_shut_down = Arc::clone(&has_shut_down);
+            let runtime = Handle::current();
+            move || record_beliefs(&elector, &journal, &has_shut_down, &runtime)
         });
+
         let writer = Arc::new(Writer {
-            client: plain_client(&endpoint),
+            client: client_without_retries(&endpoint),
             journal,
             sequence: AtomicU64::new(0),
             in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
@@ -77,81 +87,94 @@ pub(crate) fn run() {
         let schedule = jobs::schedule(&elector, &writer.journal, process);
         let work = async move |leadership: Leadership| {
             let view = leadership.view();
-            tokio::join!(writer.lead(leadership), schedule.lead(view)).0
+            let (result, _) = tokio::join!(writer.lead(leadership), schedule.lead(view));
+            result
         };
         elector.run(work).await.unwrap();
+
         elector.stopped().await;
         locks.shutdown().await;
-        // A process that was stopped until now may get here before its first check.
-        is_over.store(true, Ordering::Release);
-        checks.join().unwrap();
+        // A process that was frozen may get here before its first check after the thaw. So the thread checks once more.
+        has_shut_down.store(true, Ordering::Release);
+        checking_thread.join().unwrap();
     });
     std::process::exit(0);
 }
 
-/// For effects: requests without retries.
-fn plain_client(endpoint: &str) -> Client {
+fn client_without_retries(endpoint: &str) -> Client {
     let timeouts = TimeoutConfig::builder().operation_timeout(Duration::from_secs(4)).build();
     let config = config(endpoint, permanent()).retry_config(RetryConfig::disabled()).timeout_config(timeouts);
     Client::from_conf(config.build())
 }
 
-/// Calls `is_valid()` continuously, on a thread outside the runtime. A belief lasts from after the first check that
-/// returned `true` to before the last one. So a pause between the clock read and the result cannot make it too long.
-/// The last check begins after `is_over` was set.
-fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, is_over: &AtomicBool, runtime: &Handle) {
-    let (mut view, mut current, mut slots) = (None, None, 0);
-    let (mut last, mut previous_was_slow) = (now(), false);
+/// Calls `is_valid()` continuously, on a thread outside the runtime. A belief lasts from the end of the first check
+/// that returned `true` to the start of the last such check. So a pause within a check cannot make a belief too long.
+/// The last check begins after `has_shut_down` was set.
+fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, has_shut_down: &AtomicBool, runtime: &Handle) {
+    let mut view = None;
+    let mut believed_since = None;
+    let mut slot = 0;
+    let mut previous_until = now();
+    let mut previous_was_slow = false;
+
     loop {
-        let is_last = is_over.load(Ordering::Acquire);
+        let is_last_check = has_shut_down.load(Ordering::Acquire);
         if view.is_none() {
             view = elector.leadership();
             if let Some(view) = &view {
                 record_cancellation(view, journal, runtime);
             }
         }
-        let token = view.as_ref().map_or(0, |view| view.fencing_token());
-        // A view delays the release, and a term that ends voluntarily stays valid until then. So the view is dropped
-        // when its term ends. This is checked before `is_valid()`, so that no view is dropped after a pause without a
-        // check.
+        let fencing_token = view.as_ref().map_or(0, LeadershipView::fencing_token);
+
+        // A view delays the release, and a term that ends voluntarily stays valid until the release. So this thread
+        // drops the view when the term is ending. It asks before `is_valid()`, so that after a pause it drops no view
+        // without a check.
         let is_ending = view.as_ref().is_some_and(|view| view.ensure(Duration::ZERO).is_err());
         let from = now();
-        let valid = view.as_ref().is_some_and(|view| view.is_valid());
+        let is_valid = view.as_ref().is_some_and(LeadershipView::is_valid);
         let until = now();
-        let paused = from - last > PAUSE;
-        let is_slow = until - from > PAUSE;
-        let has_just_ended = view.is_some() && !valid;
-        if paused || is_slow || previous_was_slow || has_just_ended {
-            journal.record(&Event::Check { token, last, from, until, valid }.to_string());
+
+        let follows_pause = from - previous_until > LONG_PAUSE;
+        let is_slow = until - from > LONG_PAUSE;
+        let has_just_ended = view.is_some() && !is_valid;
+        if follows_pause || is_slow || previous_was_slow || has_just_ended {
+            journal.record(&Event::Check(Check { fencing_token, previous_until, from, until, is_valid }));
         }
-        (last, previous_was_slow) = (until, is_slow);
-        if valid {
-            let (index, began) = *current.get_or_insert_with(|| {
-                slots += 1;
-                (slots - 1, until)
-            });
-            journal.believe(index, token, began, from);
+        previous_until = until;
+        previous_was_slow = is_slow;
+
+        if is_valid {
+            let since = *believed_since.get_or_insert(until);
+            journal.record_belief(slot, fencing_token, since, from);
         }
-        if is_ending || !valid {
-            (view, current) = (None, None);
+        if is_ending || !is_valid {
+            view = None;
+            if believed_since.is_some() {
+                slot += 1;
+            }
+            believed_since = None;
         }
-        if is_last {
+
+        if is_last_check {
             return;
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
 }
 
-/// Records when the token fires, as seen by a task and by a thread that only waits for it.
+/// Records when the cancellation token fires, as seen by a task and by a thread that does nothing else.
 ///
 /// The term's work can't start this recording: if the process is frozen right after it was elected, the term expires
 /// and its work never begins.
 fn record_cancellation(view: &LeadershipView, journal: &Arc<Journal>, runtime: &Handle) {
-    let wait_and_record = |by: &'static str| {
-        let (journal, token, cancelled) = (Arc::clone(journal), view.fencing_token(), view.cancelled());
+    let wait_and_record = |waiter: &'static str| {
+        let journal = Arc::clone(journal);
+        let fencing_token = view.fencing_token();
+        let cancelled = view.cancelled();
         async move {
             cancelled.await;
-            journal.record(&Event::Cancelled { token, at: now(), by: by.to_owned() }.to_string());
+            journal.record(&Event::Cancelled { fencing_token, at: now(), waiter: waiter.to_owned() });
         }
     };
 
@@ -160,6 +183,7 @@ fn record_cancellation(view: &LeadershipView, journal: &Arc<Journal>, runtime: &
     std::thread::spawn(move || futures::executor::block_on(on_thread));
 }
 
+/// The work of a leader, which writes to the table of effects every 50 to 100 ms.
 struct Writer {
     client: Client,
     journal: Arc<Journal>,
@@ -169,54 +193,67 @@ struct Writer {
 
 impl Writer {
     async fn lead(self: &Arc<Self>, leadership: Leadership) -> WorkResult {
-        let token = leadership.fencing_token();
-        self.journal.record(&Event::Term { token, at: now() }.to_string());
-        let cancelled = leadership.cancelled();
-        tokio::pin!(cancelled);
+        let fencing_token = leadership.fencing_token();
+        self.journal.record(&Event::Term { fencing_token, at: now() });
+
+        let mut cancelled = std::pin::pin!(leadership.cancelled());
         loop {
             let pause = Duration::from_millis(fastrand::u64(50..100));
-            if tokio::time::timeout(pause, &mut cancelled).await.is_ok() {
+            let is_cancelled = tokio::time::timeout(pause, &mut cancelled).await.is_ok();
+            if is_cancelled {
                 break;
             }
             if leadership.is_valid() {
-                self.write_effects(leadership.fence());
+                self.spawn_writes(leadership.fence());
             }
         }
-        let reason = leadership.end_reason().map_or("unknown", dynamo_elector::EndReason::as_str).to_owned();
-        self.journal.record(&Event::Ended { token, at: now(), reason }.to_string());
+
+        let reason = leadership.end_reason().map_or("unknown", EndReason::as_str).to_owned();
+        self.journal.record(&Event::Ended { fencing_token, at: now(), reason });
         Ok(())
     }
 
-    /// Sends a fenced and an unfenced write, now or late. They may still be in flight when the leadership ends.
-    fn write_effects(self: &Arc<Self>, fence: Fence) {
+    /// Sends a fenced and an unfenced write, immediately or late. The writes may outlast the leadership.
+    fn spawn_writes(self: &Arc<Self>, fence: Fence) {
         let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_owned() else { return };
-        let late = if fastrand::f64() < LATE_SHARE { fastrand::f64() * 2.0 } else { 0.0 };
+        let leases_late = if fastrand::f64() < LATE_SHARE { fastrand::f64() * 2.0 } else { 0.0 };
+
         let writer = Arc::clone(self);
         tokio::spawn(async move {
-            tokio::time::sleep(Timing::aggressive().lease().mul_f64(late)).await;
-            let token = fence.number();
-            let fenced = fence.condition().apply_to(writer.write(FENCED, token)).unwrap();
-            let sent = now();
-            let (fenced, _) = tokio::join!(async { (fenced.send().await, now()) }, writer.write(PLAIN, token).send());
-            let (response, done) = fenced;
-            let outcome = match response {
-                Ok(_) => "applied",
-                Err(error) if error.code() == Some("ConditionalCheckFailedException") => "refused",
-                Err(_) => "failed",
-            };
-            writer.journal.record(&Event::Effect { token, sent, done, outcome: outcome.to_owned() }.to_string());
+            tokio::time::sleep(Timing::aggressive().lease().mul_f64(leases_late)).await;
+            writer.send_writes(&fence).await;
             drop(permit);
         });
     }
 
-    fn write(&self, item: &str, token: u64) -> UpdateItemFluentBuilder {
+    async fn send_writes(&self, fence: &Fence) {
+        let fencing_token = fence.number();
+        let fenced_write = fence.condition().apply_to(self.write(FENCED_KEY, fencing_token)).unwrap();
+        let send_fenced = async {
+            let response = fenced_write.send().await;
+            (response, now())
+        };
+
+        let sent = now();
+        let send_unfenced = self.write(UNFENCED_KEY, fencing_token).send();
+        let ((response, answered), _) = tokio::join!(send_fenced, send_unfenced);
+
+        let outcome = match response {
+            Ok(_) => "accepted",
+            Err(error) if error.code() == Some("ConditionalCheckFailedException") => "refused",
+            Err(_) => "failed",
+        };
+        self.journal.record(&Event::Effect { fencing_token, sent, answered, outcome: outcome.to_owned() });
+    }
+
+    fn write(&self, key: &str, fencing_token: u64) -> UpdateItemFluentBuilder {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         self.client
             .update_item()
-            .table_name(EFFECTS)
-            .key("key", AttributeValue::S(item.to_owned()))
+            .table_name(EFFECTS_TABLE)
+            .key("key", AttributeValue::S(key.to_owned()))
             .update_expression("SET term = :token, seq = :sequence, writer = :writer")
-            .expression_attribute_values(":token", AttributeValue::N(token.to_string()))
+            .expression_attribute_values(":token", AttributeValue::N(fencing_token.to_string()))
             .expression_attribute_values(":sequence", AttributeValue::N(sequence.to_string()))
             .expression_attribute_values(":writer", AttributeValue::N(std::process::id().to_string()))
     }

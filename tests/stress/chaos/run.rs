@@ -1,5 +1,6 @@
-//! A run: starts replicas, injects the planned faults, and ends them again.
+//! A run starts the replicas, injects the planned faults, and ends each fault when its time is over.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -12,34 +13,82 @@ use tokio::runtime::Runtime;
 
 use super::faults::{InjectedFault, Kind, Plan};
 use super::jobs;
-use super::journal::{Belief, Process, last_belief, nanos};
-use super::replica::{ENDPOINT, JOURNALS, PROCESS_NUMBER, REPLICA, ROLE_VARIABLE};
+use super::journal::{Belief, MILLISECOND, Process, SECOND, last_belief, nanos};
+use super::replica::{ENDPOINT_VARIABLE, JOURNALS_VARIABLE, PROCESS_NUMBER_VARIABLE, REPLICA_VARIABLE};
 use super::tables::{Effects, serve};
+use crate::support::subprocess;
 
-const STEP: Duration = Duration::from_millis(2);
-/// A belief that was confirmed within this time counts as current.
-const FRESH: u64 = 250_000_000;
-/// A replica that has not stopped this long after SIGTERM is killed, and the run fails.
-const STOP_TIMEOUT: u64 = 30_000_000_000;
+/// Tells a child process whether it is a replica or only keeps a processor busy.
+pub(crate) const ROLE_VARIABLE: &str = "CHAOS_ROLE";
+pub(crate) const BUSY_MILLIS_VARIABLE: &str = "CHAOS_BUSY_MILLIS";
+
+/// How often the run looks for faults that must end and for processes that have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// A process counts as the current leader if it has confirmed its belief within this time.
+const MAX_BELIEF_AGE: u64 = 250 * MILLISECOND;
+/// A replica that has not exited this long after SIGTERM is killed, and the run fails.
+const SHUTDOWN_TIMEOUT: u64 = 30 * SECOND;
 /// How long the election may take to have a leader again after all faults have ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a fault that must hit the leader waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a replaced process runs beside its successor after SIGCONT.
+const TIME_BESIDE_SUCCESSOR: u64 = 3 * SECOND;
 
 struct Replica {
+    /// The replica's own port of the server, so that a fault of the network hits only this replica.
     port: Server,
     process: Process,
-    /// `None` while the replica is down.
+    /// The running process, or `None` while the replica is down.
     child: Option<Child>,
-    stopped: bool,
-    /// When it got SIGTERM. Its end is expected then.
-    stopping_since: Option<u64>,
-    /// The fault that currently affects it.
+    is_frozen: bool,
+    /// When the process got SIGTERM. From then on its exit is expected.
+    terminated_at: Option<u64>,
+    /// The index of the fault that affects the replica at the moment.
     current_fault: Option<usize>,
 }
 
-/// How long a fault for the leader waits until there is one.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a continued process runs beside its successor.
-const RUNS_BESIDE_SUCCESSOR: u64 = 3_000_000_000;
+impl Replica {
+    fn is_running(&self) -> bool {
+        self.child.is_some() && !self.is_frozen
+    }
+
+    fn is_shutting_down(&self) -> bool {
+        self.child.is_some() && self.terminated_at.is_some()
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.is_running() && self.terminated_at.is_none() && self.current_fault.is_none()
+    }
+
+    fn signal(&self, signal: Signal) {
+        let Some(child) = &self.child else { return };
+        // The process may have ended already, which `Run::reap` notices.
+        let _ = kill_process(Pid::from_child(child), signal);
+    }
+
+    fn terminate(&mut self) {
+        self.terminated_at = Some(now());
+        self.signal(Signal::TERM);
+    }
+
+    /// Starts the replica's next process, which writes its journals into `folder`.
+    fn launch(&mut self, folder: &Path) {
+        self.process.number += 1;
+        self.terminated_at = None;
+        self.is_frozen = false;
+
+        let errors = std::fs::File::create(self.process.file(folder, "errors")).unwrap();
+        let child = child_process("replica")
+            .env(ENDPOINT_VARIABLE, self.port.url())
+            .env(REPLICA_VARIABLE, self.process.replica.to_string())
+            .env(PROCESS_NUMBER_VARIABLE, self.process.number.to_string())
+            .env(JOURNALS_VARIABLE, folder)
+            .stderr(errors)
+            .spawn();
+        self.child = Some(child.unwrap());
+    }
+}
 
 /// The end of a fault, which is due later.
 struct ScheduledEnd {
@@ -55,277 +104,269 @@ pub(crate) struct Run {
     pub(crate) effects: Effects,
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) failures: Vec<String>,
-    /// The records of the scheduled jobs, after the run.
+    /// The records of the scheduled jobs, which [`Run::finish`] reads.
     pub(crate) jobs: Vec<JobStatus>,
+    /// The plan of each entry of `faults`.
     plans: Vec<Plan>,
-    scheduled: Vec<ScheduledEnd>,
-    burners: Vec<Child>,
-    /// Stopped processes that already have a successor, by their fault. They are continued, and killed later.
-    replaced_processes: Vec<(usize, Child)>,
+    scheduled_ends: Vec<ScheduledEnd>,
+    busy_processes: Vec<Child>,
+    /// The processes that [`Kind::StopAndReplace`] has replaced, by the index of the fault.
+    replaced_processes: BTreeMap<usize, Child>,
 }
 
-/// This program again, in a role of [`super::subprocess_entry_point`].
-fn program(role: &str) -> Command {
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "chaos::subprocess_entry_point", "--include-ignored", "--nocapture", "--test-threads=1"]);
-    command.env(ROLE_VARIABLE, role).stdin(Stdio::piped()).stdout(Stdio::null());
+/// The command that starts this test binary in a role of [`super::subprocess_entry_point`].
+fn child_process(role: &str) -> Command {
+    let mut command = subprocess("chaos::subprocess_entry_point");
+    command.arg("--test-threads=1").env(ROLE_VARIABLE, role).stdin(Stdio::piped()).stdout(Stdio::null());
     command
 }
 
 impl Run {
-    /// The thread that calls this must also drive the run, because children end with the thread that started them.
-    pub(crate) fn start(folder: &Path, count: usize) -> Self {
+    /// The calling thread must also drive the run, because children end with the thread that started them.
+    pub(crate) fn start(folder: &Path, replica_count: usize) -> Self {
         let runtime = Runtime::new().unwrap();
         let effects = Effects::default();
         let server = runtime.block_on(serve(&effects));
-        let replica = |index| {
-            let (port, process) = (server.open_port(Distance::default()), Process { replica: index, number: 0 });
-            Replica { port, process, child: None, stopped: false, stopping_since: None, current_fault: None }
+        let new_replica = |index| Replica {
+            port: server.open_port(Distance::default()),
+            process: Process { replica: index, number: 0 },
+            child: None,
+            is_frozen: false,
+            terminated_at: None,
+            current_fault: None,
         };
-        let replicas = (0..count).map(replica).collect();
-        let (faults, failures, plans) = (Vec::new(), Vec::new(), Vec::new());
-        let folder = folder.to_owned();
-        let (scheduled, burners, replaced_processes) = (Vec::new(), Vec::new(), Vec::new());
+
         let mut run = Self {
-            folder,
+            folder: folder.to_owned(),
             runtime,
-            replicas,
+            replicas: (0..replica_count).map(new_replica).collect(),
             effects,
-            faults,
-            failures,
+            faults: Vec::new(),
+            failures: Vec::new(),
             jobs: Vec::new(),
-            plans,
-            scheduled,
-            burners,
-            replaced_processes,
+            plans: Vec::new(),
+            scheduled_ends: Vec::new(),
+            busy_processes: Vec::new(),
+            replaced_processes: BTreeMap::new(),
         };
-        for index in 0..count {
-            run.launch(index);
+        for replica in &mut run.replicas {
+            replica.launch(folder);
         }
         run
     }
 
-    fn launch(&mut self, index: usize) {
-        let replica = &mut self.replicas[index];
-        replica.process.number += 1;
-        (replica.stopping_since, replica.stopped) = (None, false);
-        let errors = std::fs::File::create(replica.process.file(&self.folder, "errors")).unwrap();
-        let child = program("replica")
-            .env(ENDPOINT, replica.port.url())
-            .env(REPLICA, index.to_string())
-            .env(PROCESS_NUMBER, replica.process.number.to_string())
-            .env(JOURNALS, &self.folder)
-            .stderr(errors)
-            .spawn();
-        replica.child = Some(child.unwrap());
+    /// The belief of the current leader.
+    fn leader(&self) -> Option<Belief> {
+        let running = self.replicas.iter().filter(|replica| replica.is_running());
+        let beliefs = running.filter_map(|replica| last_belief(&self.folder, replica.process));
+        beliefs.filter(|belief| belief.until + MAX_BELIEF_AGE > now()).max_by_key(|belief| belief.fencing_token)
     }
 
-    fn signal(&mut self, index: usize, signal: Signal) {
-        let Some(child) = &self.replicas[index].child else { return };
-        // The process may have ended already, which `reap` notices.
-        let _ = kill_process(Pid::from_child(child), signal);
+    pub(crate) fn run_for(&mut self, time: Duration) {
+        self.run_until(time, |_| false);
     }
 
-    /// The latest belief that is still current.
-    pub(crate) fn leader(&self) -> Option<Belief> {
-        let beliefs = self.replicas.iter().filter(|replica| replica.child.is_some() && !replica.stopped);
-        let beliefs = beliefs.filter_map(|replica| last_belief(&self.folder, replica.process));
-        beliefs.filter(|belief| belief.until + FRESH > now()).max_by_key(|belief| belief.token)
+    /// Returns whether there was a leader before the timeout.
+    pub(crate) fn wait_for_leader(&mut self, timeout: Duration) -> bool {
+        self.run_until(timeout, |run| run.leader().is_some())
     }
 
-    /// Continues the run until `done` returns `true` or the time is over. Returns whether it was `done`.
-    pub(crate) fn run_for(&mut self, time: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
-        let end = now() + nanos(time);
-        while now() < end {
-            if done(self) {
+    /// Continues the run until `condition` holds. Returns `false` if the timeout came first.
+    fn run_until(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+        let deadline = now() + nanos(timeout);
+        while now() < deadline {
+            if condition(self) {
                 return true;
             }
-            let ready = |scheduled: &ScheduledEnd| scheduled.at <= now();
-            while let Some(position) = self.scheduled.iter().position(ready) {
-                let scheduled = self.scheduled.swap_remove(position);
-                self.end(&scheduled);
+
+            while let Some(position) = self.scheduled_ends.iter().position(|end| end.at <= now()) {
+                let due = self.scheduled_ends.swap_remove(position);
+                self.end_fault(&due);
             }
-            self.reap();
-            std::thread::sleep(STEP);
+            for index in 0..self.replicas.len() {
+                self.reap(index);
+            }
+            self.busy_processes.retain_mut(|child| child.try_wait().unwrap().is_none());
+            std::thread::sleep(POLL_INTERVAL);
         }
         false
     }
 
-    /// Injects a fault, unless its target already has another one.
+    /// Injects a fault, unless another fault still affects its target.
     pub(crate) fn inject(&mut self, plan: Plan) {
         if plan.kind == Kind::Starve {
-            return self.starve(&plan);
-        }
-        if plan.leader {
-            self.run_for(LEADER_TIMEOUT, |run| run.leader().is_some());
-        }
-        let leader = self.leader();
-        let index = leader.filter(|_| plan.leader).map_or(plan.replica, |belief| belief.process.replica);
-        let replica = &self.replicas[index];
-        if replica.child.is_none()
-            || replica.stopping_since.is_some()
-            || replica.stopped
-            || replica.current_fault.is_some()
-        {
+            self.starve(&plan);
             return;
         }
+
+        if plan.hits_leader {
+            self.wait_for_leader(LEADER_TIMEOUT);
+        }
+        let leader = self.leader();
+        let index = match leader {
+            Some(leader) if plan.hits_leader => leader.process.replica,
+            _ => plan.replica,
+        };
+        let replica = &mut self.replicas[index];
+        if !replica.is_healthy() {
+            return;
+        }
+
         let process = replica.process;
-        let led = leader.filter(|belief| belief.process == process).map(|belief| belief.token);
+        let term = leader.filter(|belief| belief.process == process).map(|belief| belief.fencing_token);
         let fault = self.faults.len();
-        self.faults.push(InjectedFault { kind: plan.kind, process: Some(process), led, at: now(), until: None });
+        self.faults.push(InjectedFault { kind: plan.kind, process: Some(process), term, at: now(), until: None });
         self.plans.push(plan);
-        self.replicas[index].current_fault = Some(fault);
+        replica.current_fault = Some(fault);
+
         match plan.kind {
             Kind::Kill => {
-                self.signal(index, Signal::KILL);
-                let mut child = self.replicas[index].child.take().unwrap();
-                child.wait().unwrap();
+                replica.signal(Signal::KILL);
+                replica.child.take().unwrap().wait().unwrap();
             }
             Kind::Terminate => {
-                self.replicas[index].stopping_since = Some(now());
-                self.signal(index, Signal::TERM);
-                // The replica is restarted some time after it has ended.
+                replica.terminate();
+                // `reap` schedules the restart when the process has exited.
                 return;
             }
             Kind::Stop | Kind::StopTwoLeases => {
-                self.signal(index, Signal::STOP);
-                self.replicas[index].stopped = true;
+                replica.signal(Signal::STOP);
+                replica.is_frozen = true;
             }
-            Kind::Double => {
-                self.signal(index, Signal::STOP);
-                self.replaced_processes.push((fault, self.replicas[index].child.take().unwrap()));
-                self.launch(index);
+            Kind::StopAndReplace => {
+                replica.signal(Signal::STOP);
+                self.replaced_processes.insert(fault, replica.child.take().unwrap());
+                replica.launch(&self.folder);
             }
-            _ => self.replicas[index].port.set_faults(plan.network),
+            _ => replica.port.set_faults(plan.network),
         }
-        self.scheduled.push(ScheduledEnd { at: now() + nanos(plan.duration), replica: index, fault });
+        self.scheduled_ends.push(ScheduledEnd { at: now() + nanos(plan.duration), replica: index, fault });
     }
 
     fn starve(&mut self, plan: &Plan) {
-        let count = plan.burners * std::thread::available_parallelism().map_or(1, usize::from);
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let at = now();
-        for _ in 0..count {
-            let mut burner = program("burn");
-            burner.env("CHAOS_BURN", plan.duration.as_millis().to_string()).stderr(Stdio::null());
-            self.burners.push(burner.spawn().unwrap());
+        for _ in 0..plan.busy_processes_per_processor * processors {
+            let mut command = child_process("busy");
+            command.env(BUSY_MILLIS_VARIABLE, plan.duration.as_millis().to_string()).stderr(Stdio::null());
+            self.busy_processes.push(command.spawn().unwrap());
         }
+
         let until = Some(at + nanos(plan.duration));
-        self.faults.push(InjectedFault { kind: plan.kind, process: None, led: None, at, until });
+        self.faults.push(InjectedFault { kind: plan.kind, process: None, term: None, at, until });
         self.plans.push(*plan);
     }
 
-    fn end(&mut self, scheduled: &ScheduledEnd) {
-        if self.faults[scheduled.fault].until.is_some() {
-            return self.end_replaced(scheduled);
+    fn end_fault(&mut self, due: &ScheduledEnd) {
+        let fault = &mut self.faults[due.fault];
+        // Only `StopAndReplace` ends in two steps. The first step has continued the replaced process.
+        if fault.until.is_some() {
+            self.kill_replaced_process(due);
+            return;
         }
-        let kind = self.faults[scheduled.fault].kind;
-        // Read before the fault ends, so that measured times are not too short.
-        self.faults[scheduled.fault].until = Some(now());
-        match kind {
-            Kind::Kill | Kind::Terminate => self.launch(scheduled.replica),
+
+        // The clock is read before the fault ends, so that the times which count from here are never too short.
+        fault.until = Some(now());
+        let replica = &mut self.replicas[due.replica];
+        match fault.kind {
+            Kind::Kill | Kind::Terminate => replica.launch(&self.folder),
             Kind::Stop | Kind::StopTwoLeases => {
-                self.signal(scheduled.replica, Signal::CONT);
-                self.replicas[scheduled.replica].stopped = false;
+                replica.signal(Signal::CONT);
+                replica.is_frozen = false;
             }
-            Kind::Double => {
-                let replaced = self.replaced_processes.iter().find(|(fault, _)| *fault == scheduled.fault).unwrap();
-                kill_process(Pid::from_child(&replaced.1), Signal::CONT).unwrap();
-                return self.scheduled.push(ScheduledEnd { at: now() + RUNS_BESIDE_SUCCESSOR, ..*scheduled });
+            Kind::StopAndReplace => {
+                kill_process(Pid::from_child(&self.replaced_processes[&due.fault]), Signal::CONT).unwrap();
+                self.scheduled_ends.push(ScheduledEnd { at: now() + TIME_BESIDE_SUCCESSOR, ..*due });
+                return;
             }
-            _ => self.replicas[scheduled.replica].port.set_faults(Faults::default()),
+            _ => replica.port.set_faults(Faults::default()),
         }
-        self.replicas[scheduled.replica].current_fault = None;
+        replica.current_fault = None;
     }
 
-    /// Ends a process whose successor runs.
-    fn end_replaced(&mut self, scheduled: &ScheduledEnd) {
-        let position = self.replaced_processes.iter().position(|(fault, _)| *fault == scheduled.fault).unwrap();
-        let (_, mut replaced) = self.replaced_processes.swap_remove(position);
+    fn kill_replaced_process(&mut self, due: &ScheduledEnd) {
+        let mut replaced = self.replaced_processes.remove(&due.fault).unwrap();
         if let Some(status) = replaced.try_wait().unwrap() {
             self.failures.push(format!("a replaced process ended by itself: {status}"));
         }
+
         // The process may have just ended.
         let _ = replaced.kill();
         replaced.wait().unwrap();
-        self.replicas[scheduled.replica].current_fault = None;
+        self.replicas[due.replica].current_fault = None;
     }
 
-    /// Notices processes that have ended.
-    fn reap(&mut self) {
-        for index in 0..self.replicas.len() {
-            let replica = &mut self.replicas[index];
-            let Some(child) = &mut replica.child else { continue };
-            let ended = child.try_wait().unwrap();
-            match (ended, replica.stopping_since) {
-                (None, Some(since)) if now() > since + STOP_TIMEOUT => {
-                    self.failures.push(format!("{} did not stop after SIGTERM", replica.process));
-                    child.kill().unwrap();
-                    replica.stopping_since = Some(now());
-                }
-                (None, _) => {}
-                (Some(status), Some(_)) => {
-                    // Before the process handles signals, SIGTERM ends it at once.
-                    let handles_signals = replica.process.file(&self.folder, "events").exists();
-                    if handles_signals && !status.success() {
-                        self.failures.push(format!("{} ended after SIGTERM with {status}", replica.process));
-                    }
-                    replica.child = None;
-                    if let Some(fault) = replica.current_fault {
-                        self.scheduled.push(ScheduledEnd {
-                            at: now() + nanos(self.plans[fault].duration),
-                            replica: index,
-                            fault,
-                        });
-                    }
-                }
-                (Some(status), None) => {
-                    self.failures.push(format!("{} ended by itself: {status}", replica.process));
-                    replica.child = None;
-                    self.launch(index);
-                }
+    /// Handles the exit of a replica's process, and kills a process whose shutdown takes too long.
+    fn reap(&mut self, index: usize) {
+        let replica = &mut self.replicas[index];
+        let process = replica.process;
+        let Some(child) = &mut replica.child else { return };
+
+        let Some(status) = child.try_wait().unwrap() else {
+            if replica.terminated_at.is_some_and(|at| now() > at + SHUTDOWN_TIMEOUT) {
+                self.failures.push(format!("{process} did not stop after SIGTERM"));
+                child.kill().unwrap();
+                replica.terminated_at = Some(now());
             }
+            return;
+        };
+        replica.child = None;
+
+        if replica.terminated_at.is_none() {
+            self.failures.push(format!("{process} ended by itself: {status}"));
+            replica.launch(&self.folder);
+            return;
         }
-        self.burners.retain_mut(|child| child.try_wait().unwrap().is_none());
+
+        // Until the process has installed its signal handler, SIGTERM kills the process.
+        let handles_signals = process.file(&self.folder, "events").exists();
+        if handles_signals && !status.success() {
+            self.failures.push(format!("{process} ended after SIGTERM with {status}"));
+        }
+        if let Some(fault) = replica.current_fault {
+            let restart_at = now() + nanos(self.plans[fault].duration);
+            self.scheduled_ends.push(ScheduledEnd { at: restart_at, replica: index, fault });
+        }
     }
 
     /// Waits for the end of all faults and for a leader, and then shuts all replicas down.
     pub(crate) fn finish(&mut self) {
-        let have_ended =
-            self.run_for(RECOVERY_TIMEOUT * 2, |run| run.scheduled.is_empty() && run.stopping_count() == 0);
-        if !have_ended {
+        let have_faults_ended = |run: &Self| run.scheduled_ends.is_empty() && !run.is_any_replica_shutting_down();
+        if !self.run_until(RECOVERY_TIMEOUT * 2, have_faults_ended) {
             self.failures.push("the faults did not end".to_owned());
         }
-        if !self.run_for(RECOVERY_TIMEOUT, |run| run.leader().is_some()) {
+        if !self.wait_for_leader(RECOVERY_TIMEOUT) {
             self.failures.push("there is no leader after all faults have ended".to_owned());
         }
-        for index in 0..self.replicas.len() {
-            self.replicas[index].stopping_since = Some(now());
-            self.signal(index, Signal::TERM);
+
+        for replica in &mut self.replicas {
+            replica.terminate();
         }
-        self.run_for(RECOVERY_TIMEOUT * 2, |run| run.stopping_count() == 0);
+        self.run_until(RECOVERY_TIMEOUT * 2, |run| !run.is_any_replica_shutting_down());
+
         self.jobs = self.runtime.block_on(jobs::statuses(&self.replicas[0].port.url()));
     }
 
-    fn stopping_count(&self) -> usize {
-        self.replicas.iter().filter(|replica| replica.child.is_some() && replica.stopping_since.is_some()).count()
+    fn is_any_replica_shutting_down(&self) -> bool {
+        self.replicas.iter().any(Replica::is_shutting_down)
     }
 
-    /// All processes of the run.
+    /// All processes that the run has started as replicas.
     pub(crate) fn processes(&self) -> Vec<Process> {
-        let processes = |replica: &Replica| {
-            let index = replica.process.replica;
-            (1..=replica.process.number).map(move |number| Process { replica: index, number })
-        };
-        self.replicas.iter().flat_map(processes).collect()
+        let mut processes = Vec::new();
+        for replica in &self.replicas {
+            let latest = replica.process;
+            processes.extend((1..=latest.number).map(|number| Process { number, ..latest }));
+        }
+        processes
     }
 }
 
 impl Drop for Run {
     fn drop(&mut self) {
-        let children = self.replicas.iter_mut().filter_map(|replica| replica.child.as_mut());
-        let replaced_processes = self.replaced_processes.iter_mut().map(|(_, replaced)| replaced);
-        for child in children.chain(&mut self.burners).chain(replaced_processes) {
-            // Kills stopped children, too. They may have ended already.
+        let replicas = self.replicas.iter_mut().filter_map(|replica| replica.child.as_mut());
+        for child in replicas.chain(&mut self.busy_processes).chain(self.replaced_processes.values_mut()) {
+            // SIGKILL also ends a frozen child. The child may have ended already.
             let _ = child.kill();
             let _ = child.wait();
         }

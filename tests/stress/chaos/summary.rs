@@ -1,32 +1,47 @@
-//! Prints what a run has done, so that a reader can see that it tried something.
+//! Prints what a run has done, so that a reader can see which faults the result covers.
 
 use super::checker::Verdict;
 use super::faults::{InjectedFault, Kind};
 use super::jobs::JobVerdict;
 use super::journal::seconds;
 
-pub(crate) fn print(lasted: u64, faults: &[InjectedFault], verdict: &Verdict) {
-    let Verdict { terms, overlaps, applied, refused, stale, plain_applied, plain_stale, reasons, frozen, .. } = verdict;
-    println!("{:.0} s, {} faults, {} violations", seconds(lasted), faults.len(), verdict.failures.len());
-    for (kind, _) in Kind::ALL {
-        let all: Vec<_> = faults.iter().filter(|fault| fault.kind == kind).collect();
-        let at_leader = all.iter().filter(|fault| fault.led.is_some()).count();
-        let failovers = verdict.failovers.iter().filter(|failover| failover.kind == kind && failover.undisturbed);
-        let longest = failovers.map(|failover| seconds(failover.took)).reduce(f64::max);
-        let failover = longest.map(|time| format!(", next leader within {time:.2} s")).unwrap_or_default();
-        if !all.is_empty() {
-            println!("  {}: {} times, {at_leader} at the leader{failover}", kind.name(), all.len());
-        }
+/// `duration` is the length of the run in nanoseconds.
+pub(crate) fn print(duration: u64, faults: &[InjectedFault], verdict: &Verdict) {
+    println!("{:.0} s, {} faults, {} violations", seconds(duration), faults.len(), verdict.failures.len());
+    for (kind, _) in Kind::PERCENTAGES {
+        print_faults_of_kind(kind, faults, verdict);
     }
-    let (led, gap) = (seconds(verdict.led), seconds(verdict.smallest_gap.unwrap_or(0)));
-    println!("{terms} terms of {led:.0} s in all, {overlaps} overlaps, smallest gap {gap:.3} s, ends: {reasons:?}");
-    println!("writes with a fence: {applied} applied, {stale} of them stale, {refused} refused");
-    println!("writes without a fence: {plain_applied} applied, {plain_stale} of them stale");
-    println!("leaders frozen for a lease: {frozen}, of which {} noticed it at their first check", verdict.thaws.len());
+
+    let Verdict { terms, overlaps, end_reasons, fenced, unfenced, frozen, thaws, .. } = verdict;
+    let led = seconds(verdict.time_led);
+    let gap = seconds(verdict.smallest_gap.unwrap_or(0));
+    println!("{terms} terms of {led:.0} s in all, {overlaps} overlaps, smallest gap {gap:.3} s, ends: {end_reasons:?}");
+    println!(
+        "writes with a fence: {} applied, {} of them stale, {} refused",
+        fenced.accepted, fenced.stale, fenced.refused
+    );
+    println!("writes without a fence: {} applied, {} of them stale", unfenced.accepted, unfenced.stale);
+    println!("leaders frozen for a lease: {frozen}, of which {} noticed it at their first check", thaws.len());
+
     for JobVerdict { job, due, started, twice, repeated, missed, unreported } in &verdict.jobs {
         println!(
             "{job}: {due} due, {started} started, {twice} twice, {repeated} repeated after an interruption, \
              {missed} left out and reported, {unreported} unreported"
         );
     }
+}
+
+fn print_faults_of_kind(kind: Kind, faults: &[InjectedFault], verdict: &Verdict) {
+    let of_kind: Vec<_> = faults.iter().filter(|fault| fault.kind == kind).collect();
+    if of_kind.is_empty() {
+        return;
+    }
+
+    let at_leader = of_kind.iter().filter(|fault| fault.term.is_some()).count();
+    let failovers = verdict.failovers.iter().filter(|failover| failover.kind == kind && failover.is_undisturbed);
+    let longest_failover = match failovers.map(|failover| failover.took).max() {
+        Some(took) => format!(", next leader within {:.2} s", seconds(took)),
+        None => String::new(),
+    };
+    println!("  {}: {} times, {at_leader} at the leader{longest_failover}", kind.description(), of_kind.len());
 }

@@ -1,4 +1,4 @@
-//! The tables of a run, which record the order of effects.
+//! The server with the tables of a run. The server records the order of the leaders' writes.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,60 +6,66 @@ use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::server::{Request, Response, Server};
 
 pub(crate) const ELECTION: &str = "chaos";
-pub(crate) const LOCKS: &str = "locks";
-pub(crate) const EFFECTS: &str = "effects";
-pub(crate) const FENCED: &str = "fenced";
-pub(crate) const PLAIN: &str = "plain";
+pub(crate) const LOCKS_TABLE: &str = "locks";
+pub(crate) const EFFECTS_TABLE: &str = "effects";
+/// The keys of the two items that leaders write, with and without a fence.
+pub(crate) const FENCED_KEY: &str = "fenced";
+pub(crate) const UNFENCED_KEY: &str = "unfenced";
 
-/// One write of a leader, as it arrived.
+/// One write of a leader, as the server saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Effect {
-    pub(crate) fenced: bool,
-    pub(crate) token: u64,
-    pub(crate) accepted: bool,
+    pub(crate) is_fenced: bool,
+    pub(crate) fencing_token: u64,
+    pub(crate) is_accepted: bool,
 }
 
 /// Effects in the order in which the engine accepted or refused them.
 pub(crate) type Effects = Arc<Mutex<Vec<Effect>>>;
 
 #[derive(Clone)]
-struct Table {
+struct RecordingStore {
     engine: Embedded,
     effects: Effects,
-    /// Held while the engine works and the effect is recorded, so that both have the same order.
-    order: Arc<tokio::sync::Mutex<()>>,
+    /// A request holds this mutex until its effect is recorded, so that `effects` has the engine's order.
+    one_at_a_time: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Creates both tables and serves them.
 pub(crate) async fn serve(effects: &Effects) -> Server {
     let engine = Embedded::in_memory().unwrap();
-    for table in [LOCKS, EFFECTS] {
-        LockClient::embedded(&engine, table).build().await.unwrap().shutdown().await;
+    for table in [LOCKS_TABLE, EFFECTS_TABLE] {
+        // A client of an embedded engine creates its table.
+        let client = LockClient::embedded(&engine, table).build().await.unwrap();
+        client.shutdown().await;
     }
-    let table = Table { engine, effects: Arc::clone(effects), order: Arc::default() };
-    Server::with_handler(move |request| table.clone().serve(request))
+
+    let store = RecordingStore { engine, effects: Arc::clone(effects), one_at_a_time: Arc::default() };
+    Server::with_handler(move |request| store.clone().respond(request))
 }
 
-impl Table {
-    async fn serve(self, request: Request) -> Response {
-        let effect = effect(&request);
-        let _order = self.order.lock().await;
+impl RecordingStore {
+    async fn respond(self, request: Request) -> Response {
+        let fencing_token = fencing_token_of_effect(&request);
+        let is_fenced = request.json["Key"]["key"]["S"] == FENCED_KEY;
+
+        let _guard = self.one_at_a_time.lock().await;
         let response = request.dispatch(self.engine).await;
-        if let Some((fenced, token)) = effect {
-            let accepted = response.status == 200;
-            // Other failures are neither accepted nor refused.
-            if accepted || String::from_utf8_lossy(&response.body).contains("ConditionalCheckFailed") {
-                self.effects.lock().unwrap().push(Effect { fenced, token, accepted });
-            }
+
+        let Some(fencing_token) = fencing_token else { return response };
+        let is_accepted = response.status == 200;
+        let is_refused = String::from_utf8_lossy(&response.body).contains("ConditionalCheckFailed");
+        if is_accepted || is_refused {
+            self.effects.lock().unwrap().push(Effect { is_fenced, fencing_token, is_accepted });
         }
         response
     }
 }
 
-fn effect(request: &Request) -> Option<(bool, u64)> {
-    if request.operation() != Some("UpdateItem") || request.json["TableName"] != EFFECTS {
+/// Returns `None` if the request is no write to the table of effects.
+fn fencing_token_of_effect(request: &Request) -> Option<u64> {
+    if request.operation() != Some("UpdateItem") || request.json["TableName"] != EFFECTS_TABLE {
         return None;
     }
-    let token = request.json["ExpressionAttributeValues"][":token"]["N"].as_str()?.parse().ok()?;
-    Some((request.json["Key"]["key"]["S"] == FENCED, token))
+    request.json["ExpressionAttributeValues"][":token"]["N"].as_str()?.parse().ok()
 }

@@ -1,50 +1,62 @@
-//! How long there was no leader after a fault of the leader.
+//! How long the election had no leader after a fault of the leader.
 
 use super::super::evidence::Evidence;
 use super::super::faults::{InjectedFault, Kind};
-use super::super::journal::Belief;
+use super::super::journal::SECOND;
 
-/// If the leader's term ends later than this after the fault, the fault was not the reason.
-const MAX_FAILOVER: u64 = 20_000_000_000;
-/// Faults that ended less than this before may still have an effect.
-const RECOVERY: u64 = 3_000_000_000;
+/// If the next term begins later than this after a fault, the fault did not end the term. A kill always ends the term.
+const MAX_FAILOVER: u64 = 20 * SECOND;
+/// A fault may still have an effect for this long after its end.
+const RECOVERY: u64 = 3 * SECOND;
+/// The time that a busy host may add to the worst case of a failover.
+const BUSY_HOST_ALLOWANCE: u64 = SECOND;
 
 /// The time from a fault of the leader to the next leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Failover {
     pub(crate) kind: Kind,
     pub(crate) took: u64,
-    /// There was no other fault meanwhile or shortly before. Only these failovers are compared with the formula.
-    pub(crate) undisturbed: bool,
+    /// Whether there was no other fault during the failover or shortly before it.
+    pub(crate) is_undisturbed: bool,
 }
 
-/// After a crash without other faults, the next leader must follow within the formula's worst case, plus a second for a
-/// busy host.
-pub(super) fn judge(failovers: &[Failover], worst: u64, failures: &mut Vec<String>) {
-    let slow = |failover: &&Failover| {
-        failover.kind == Kind::Kill && failover.undisturbed && failover.took > worst + 1_000_000_000
-    };
-    failures.extend(failovers.iter().filter(slow).map(|slow| format!("no leader in time after a crash: {slow:?}")));
+/// After a crash without other faults, the next leader must follow within `worst_case`, which the timing implies.
+pub(super) fn judge(failovers: &[Failover], worst_case: u64, failures: &mut Vec<String>) {
+    for failover in failovers {
+        let is_lone_crash = failover.kind == Kind::Kill && failover.is_undisturbed;
+        if is_lone_crash && failover.took > worst_case + BUSY_HOST_ALLOWANCE {
+            failures.push(format!("no leader in time after a crash: {failover:?}"));
+        }
+    }
 }
 
-pub(super) fn all(evidence: &Evidence) -> Vec<Failover> {
-    evidence.faults.iter().enumerate().filter_map(|(index, fault)| one(evidence, index, fault)).collect()
+pub(super) fn find_all(evidence: &Evidence) -> Vec<Failover> {
+    (0..evidence.faults.len()).filter_map(|index| failover_after(evidence, index)).collect()
 }
 
-fn one(evidence: &Evidence, index: usize, fault: &InjectedFault) -> Option<Failover> {
-    let term = fault.led?;
-    let newer = |belief: &&Belief| belief.token > term && belief.from > fault.at;
-    let next = evidence.beliefs.iter().filter(newer).min_by_key(|belief| belief.token)?;
-    let others = || evidence.faults.iter().enumerate().filter(|(other, _)| *other != index).map(|(_, other)| other);
-    // The same term was hit again before it ended, so this fault did not end it.
-    let hit_again = others().any(|other| other.led == Some(term) && (fault.at..next.from).contains(&other.at));
-    if hit_again || (fault.kind != Kind::Kill && next.from - fault.at > MAX_FAILOVER) {
+/// The failover that the fault with this index caused. `None` if the fault ended no term.
+fn failover_after(evidence: &Evidence, index: usize) -> Option<Failover> {
+    let mut other_faults = evidence.faults.clone();
+    let fault = other_faults.remove(index);
+    let term = fault.term?;
+
+    let later_beliefs = evidence.beliefs.iter().filter(|belief| belief.fencing_token > term && belief.from > fault.at);
+    let next_term_at = later_beliefs.min_by_key(|belief| belief.fencing_token)?.from;
+    let took = next_term_at - fault.at;
+
+    // If a later fault hit the same term, the term has survived this fault.
+    let hits_term_again =
+        |other: &InjectedFault| other.term == Some(term) && (fault.at..next_term_at).contains(&other.at);
+    if other_faults.iter().any(hits_term_again) {
         return None;
     }
+    if fault.kind != Kind::Kill && took > MAX_FAILOVER {
+        return None;
+    }
+
     let disturbs = |other: &InjectedFault| {
-        let until = other.until.unwrap_or(u64::MAX).saturating_add(RECOVERY);
-        other.at < next.from && until > fault.at
+        let recovered_at = other.until.unwrap_or(u64::MAX).saturating_add(RECOVERY);
+        other.at < next_term_at && recovered_at > fault.at
     };
-    let undisturbed = !others().any(disturbs);
-    Some(Failover { kind: fault.kind, took: next.from - fault.at, undisturbed })
+    Some(Failover { kind: fault.kind, took, is_undisturbed: !other_faults.iter().any(disturbs) })
 }

@@ -1,101 +1,125 @@
-//! Leaders that were frozen for longer than a lease: their first check, and when their token fired.
-
-use std::time::Duration;
+//! Checks the leaders that were frozen (SIGSTOP) for longer than a lease. After the thaw (SIGCONT), a leader's first
+//! check must report the loss, and its cancellation token must fire promptly.
 
 use dynamo_elector::Timing;
 
 use super::super::evidence::Evidence;
 use super::super::faults::{InjectedFault, Kind};
-use super::super::journal::{Event, nanos, seconds};
+use super::super::journal::{Check, Event, MILLISECOND, nanos, seconds};
 
-/// The token must fire within this time after the deadline. Here it counts from the moment at which the process could
-/// run again.
-const CANCELLED_WITHIN: Duration = Duration::from_millis(250);
+/// A cancellation token must fire within this time after the deadline. For a frozen process the time counts from the
+/// moment at which the process could run again.
+const CANCELLED_WITHIN: u64 = 250 * MILLISECOND;
 
-/// What a frozen leader did when it could run again. All times count from just before it was continued.
+/// What a frozen leader did when it could run again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Thaw {
-    /// How long it was stopped.
-    pub(crate) stopped: u64,
-    /// When the first check reported that it no longer leads.
-    pub(crate) checked: u64,
-    /// When both a task and a thread had seen the token fire.
-    pub(crate) cancelled: u64,
-    /// The part of that time in which its other threads did not run, either.
-    pub(crate) starved: u64,
+    pub(crate) stopped_for: u64,
+    /// The time from the thaw until the first check reported the loss.
+    pub(crate) checked_after: u64,
+    /// The time from the thaw until both a task and a thread had seen the cancellation token fire.
+    pub(crate) cancelled_after: u64,
+    /// The part of `cancelled_after` in which the checking thread did not run either.
+    pub(crate) starved_for: u64,
 }
 
-/// Returns how many leaders were frozen, and the thaws of those that noticed it.
-pub(super) fn judge(evidence: &Evidence, failures: &mut Vec<String>) -> (usize, Vec<Thaw>) {
-    let (mut frozen, mut thaws) = (0, Vec::new());
+#[derive(Default)]
+pub(super) struct FrozenLeaders {
+    pub(super) count: usize,
+    /// One entry for each frozen leader that noticed its loss at the first check.
+    pub(super) thaws: Vec<Thaw>,
+}
+
+pub(super) fn judge(evidence: &Evidence, failures: &mut Vec<String>) -> FrozenLeaders {
     let lease = nanos(Timing::aggressive().lease());
+    let mut frozen = FrozenLeaders::default();
+
     for fault in &evidence.faults {
-        let stop = matches!(fault.kind, Kind::Stop | Kind::StopTwoLeases | Kind::Double);
-        let (Some(token), Some(until), true) = (fault.led, fault.until, stop) else { continue };
-        if until - fault.at < lease {
+        let Some(term) = fault.term else { continue };
+        let Some(thawed_at) = fault.until else { continue };
+        let is_stop = matches!(fault.kind, Kind::Stop | Kind::StopTwoLeases | Kind::StopAndReplace);
+        if !is_stop || thawed_at - fault.at < lease {
             continue;
         }
-        let judged = one(evidence, fault, token, until);
-        frozen += usize::from(judged != Ok(None));
-        match judged {
+
+        match find_thaw(evidence, fault, term, thawed_at) {
             Ok(Some(thaw)) => {
-                if thaw.cancelled.saturating_sub(thaw.starved) > nanos(CANCELLED_WITHIN) {
-                    let late = format!("the token fired {} s after the resume: {thaw:?}", seconds(thaw.cancelled));
-                    failures.push(late);
+                if thaw.cancelled_after.saturating_sub(thaw.starved_for) > CANCELLED_WITHIN {
+                    let delay = seconds(thaw.cancelled_after);
+                    failures.push(format!("the cancellation token fired {delay} s after the resume: {thaw:?}"));
                 }
-                thaws.push(thaw);
+                frozen.thaws.push(thaw);
             }
-            // The term had ended before the process was stopped.
-            Ok(None) => {}
+            Ok(None) => continue,
             Err(failure) => failures.push(failure),
         }
+        frozen.count += 1;
     }
-    (frozen, thaws)
+    frozen
 }
 
-fn one(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed: u64) -> Result<Option<Thaw>, String> {
+/// Returns `None` if the term had ended before the process was stopped, and an error if the leader missed its loss.
+fn find_thaw(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed_at: u64) -> Result<Option<Thaw>, String> {
     let process = fault.process.ok_or("a stop without a target")?;
-    let events = evidence.events.get(&process).map_or(&[][..], Vec::as_slice);
-    let cancelled = |who: &str| {
-        events.iter().find_map(|event| match event {
-            Event::Cancelled { token, at, by } if *token == term && by == who => Some(*at),
-            _ => None,
-        })
-    };
-    let checks = events.iter().filter_map(|event| match event {
-        Event::Check { token, from, until, valid, .. } if *token == term => Some((*from, *until, *valid)),
-        _ => None,
-    });
-    // A check that began before the stop may have been answered before it. If it returned `true`, the next one counts.
-    // If it returned `false`, the term expired just before the stop, and its token must still fire.
-    let first = checks.into_iter().find(|(from, _, valid)| *from >= thawed || !valid);
-    let is_checked_after_thaw = first.is_some_and(|(_, until, _)| until >= thawed);
-    let has_fired_before_thaw = cancelled("thread").is_some_and(|at| at < thawed);
+    let events = evidence.events.get(&process).map(Vec::as_slice).unwrap_or_default();
+    let seen_by_task = cancellation_time(events, term, "task");
+    let seen_by_thread = cancellation_time(events, term, "thread");
+
+    // A check that began before the stop may also have got its result before the stop. If that check returned `true`,
+    // the next check counts. If it returned `false`, the term expired just before the stop, and the cancellation token
+    // must still fire.
+    let mut checks_of_term = checks(events).filter(|check| check.fencing_token == term);
+    let first_check = checks_of_term.find(|check| check.from >= thawed_at || !check.is_valid);
+    let is_checked_after_thaw = first_check.is_some_and(|check| check.until >= thawed_at);
+    let has_fired_before_thaw = seen_by_thread.is_some_and(|at| at < thawed_at);
     if has_fired_before_thaw && !is_checked_after_thaw {
         return Ok(None);
     }
 
-    let Some((_, checked, valid)) = first else {
+    let Some(first_check) = first_check else {
         return Err(format!("{process} has no check of term {term} after {fault:?}"));
     };
-    if valid {
+    if first_check.is_valid {
         return Err(format!("{process} believed in term {term} at its first check after {fault:?}"));
     }
-    let (Some(task), Some(thread)) = (cancelled("task"), cancelled("thread")) else {
-        return Err(format!("the token of term {term} never fired in {process} after {fault:?}"));
+    let (Some(seen_by_task), Some(seen_by_thread)) = (seen_by_task, seen_by_thread) else {
+        return Err(format!("the cancellation token of term {term} never fired in {process} after {fault:?}"));
     };
-    let cancelled = task.max(thread);
-    let starved = starved(events, thawed, cancelled);
-    let since = |at: u64| at.saturating_sub(thawed);
-    Ok(Some(Thaw { stopped: thawed - fault.at, checked: since(checked), cancelled: since(cancelled), starved }))
+
+    let cancelled_at = seen_by_task.max(seen_by_thread);
+    Ok(Some(Thaw {
+        stopped_for: thawed_at - fault.at,
+        checked_after: first_check.until.saturating_sub(thawed_at),
+        cancelled_after: cancelled_at.saturating_sub(thawed_at),
+        starved_for: starved_time(events, thawed_at, cancelled_at),
+    }))
 }
 
-/// Within these bounds, the time in which the checking thread did not run.
-fn starved(events: &[Event], from: u64, until: u64) -> u64 {
-    let within = |start: u64, end: u64| end.min(until).saturating_sub(start.max(from));
-    let pause = |event: &Event| match event {
-        Event::Check { last, from, until, .. } => within(*last, *from) + within(*from, *until),
-        _ => 0,
-    };
-    events.iter().map(pause).sum()
+/// When this waiter saw the term's cancellation token fire.
+fn cancellation_time(events: &[Event], term: u64, wanted_waiter: &str) -> Option<u64> {
+    events.iter().find_map(|event| match event {
+        Event::Cancelled { fencing_token, at, waiter } if *fencing_token == term && waiter == wanted_waiter => {
+            Some(*at)
+        }
+        _ => None,
+    })
+}
+
+fn checks(events: &[Event]) -> impl Iterator<Item = &Check> {
+    events.iter().filter_map(|event| match event {
+        Event::Check(check) => Some(check),
+        _ => None,
+    })
+}
+
+/// For how long the checking thread did not run between `from` and `until`.
+fn starved_time(events: &[Event], from: u64, until: u64) -> u64 {
+    let time_within_bounds = |start: u64, end: u64| end.min(until).saturating_sub(start.max(from));
+
+    let mut starved = 0;
+    for check in checks(events) {
+        starved += time_within_bounds(check.previous_until, check.from);
+        starved += time_within_bounds(check.from, check.until);
+    }
+    starved
 }
