@@ -1,33 +1,53 @@
-//! The peer's side of `PROTOCOL.md`, for the peers that this program plays itself.
+//! The peer's side of `PROTOCOL.md`, for the peers that this test binary plays itself.
 
-/// The commands of a peer process. Each returns one line.
-pub(crate) trait Verbs {
-    fn execute(&mut self, verb: &str, arguments: &[&str]) -> Result<String, String>;
+use std::time::Duration;
+
+/// The interval between two `tick` lines of a contender.
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A lock client that executes the commands of the protocol.
+pub(crate) trait Commands {
+    /// Returns the response, or the text of an error.
+    fn execute(&mut self, command: &str, arguments: &[&str]) -> Result<String, String>;
 }
 
-/// Reads commands and executes them until the input ends. Then the process ends at once.
-pub(crate) fn serve(name: &str, version: &str, verbs: &mut dyn Verbs) {
+/// Executes commands until the standard input ends. Then exits the process without releasing anything.
+pub(crate) fn serve(name: &str, version: &str, client: &mut dyn Commands) {
     println!("ready {name} {version}");
+
     for line in std::io::stdin().lines() {
         let Ok(line) = line else { break };
         let words: Vec<&str> = line.split(' ').collect();
-        let result = verbs.execute(words[0], &words[1..]);
-        println!("{}", result.unwrap_or_else(|error| format!("error {}", error.replace('\n', " "))));
+        match client.execute(words[0], &words[1..]) {
+            Ok(response) => println!("{response}"),
+            Err(error) => print_error(&error),
+        }
     }
     std::process::exit(0);
 }
 
-/// `DATA` of the protocol.
-pub(crate) fn data(text: &str) -> Option<Vec<u8>> {
-    (text != "-").then(|| aws_smithy_types::base64::decode(text).expect("data is base64"))
+pub(crate) fn print_error(error: &str) {
+    println!("error {}", error.replace('\n', " "));
 }
 
-/// `ATTRIBUTES` of the protocol.
-pub(crate) fn attributes(text: &str) -> Vec<(String, String)> {
-    let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+/// `contend` never returns to [`serve`], so another thread must notice the end of the standard input.
+pub(crate) fn exit_at_end_of_input() {
+    std::thread::spawn(|| {
+        for _ in std::io::stdin().lines() {}
+        std::process::exit(0);
+    });
 }
 
-pub(crate) fn base64(data: Option<&[u8]>) -> String {
-    data.map_or("-".into(), aws_smithy_types::base64::encode)
+pub(crate) fn parse_millis(field: &str) -> Duration {
+    Duration::from_millis(field.parse().unwrap())
+}
+
+/// Parses the protocol's field `ATTRIBUTES` into names and values.
+pub(crate) fn parse_attributes(field: &str) -> Vec<(&str, &str)> {
+    field.split(',').filter_map(|pair| pair.split_once('=')).collect()
+}
+
+/// Parses the protocol's field `DATA`, and returns its base64 text.
+pub(crate) fn parse_data(field: &str) -> Option<&str> {
+    if field == "-" { None } else { Some(field) }
 }

@@ -1,116 +1,134 @@
-//! A contest: another client and two of this crate's clients compete for one lock. Each runs in its own process, and
-//! some are killed.
+//! A contest: the peer and two of this crate's clients compete for one lock. Each contender runs in its own process,
+//! and every few seconds a random contender is killed and restarted.
 
 use std::time::Duration;
 
+use dynamo_elector::FencingTokens;
+use dynamo_elector_rig::checks::assert_in_range;
 use dynamo_elector_rig::clock::instant;
 use dynamo_elector_rig::exclusion::{Violation, violations};
 
 use super::journal::Journal;
-use super::peer::{Kind, Peer};
-use super::scenarios::World;
+use super::peer::Peer;
+use super::world::{PEER_HEARTBEAT, PEER_LEASE, World};
 
-/// Contender 0 is the other client, and 1 and 2 are this crate's.
-const OTHER_CLIENT: usize = 0;
 const CONTENDERS: usize = 3;
-const LEASE: Duration = Duration::from_secs(2);
-const OUR_LEASE: Duration = Duration::from_secs(3);
-/// A client without a margin may report the end of its lock this much later than it has checked its clock.
+/// The index of the peer. The other contenders are this crate's clients.
+const PEER: usize = 0;
+const CONTEST_TIME: Duration = Duration::from_secs(60);
+/// A contender holds the lock for this long, and then pauses before its next acquisition.
+const HOLD_MS: u64 = 400;
+const PAUSE_MS: u64 = 50;
+/// A client without a safety margin may report the end of its lock this long after it has checked its clock.
 const REPORTING_DELAY: Duration = Duration::from_millis(50);
-/// If a contender has had fewer terms, the contest proves too little about it.
+/// The contest proves too little about a contender that has had fewer terms.
 const MIN_TERMS: usize = 3;
-/// How long the contest may go on for a contender that has had too few terms.
+/// How long the contest may continue for a contender that has had too few terms.
 const MAX_OVERTIME: Duration = Duration::from_secs(120);
 
-fn start_peer(world: &World, kind: &Kind, contender: usize) -> Peer {
-    let text = if kind.writes_millis() { "java" } else { "go" };
-    let mut peer = if contender == OTHER_CLIENT {
-        Peer::start(kind, &world.settings("theirs", LEASE, LEASE / 4), &[])
-    } else {
-        let settings = world.settings(&format!("ours-{contender}"), OUR_LEASE, OUR_LEASE / 4);
-        Peer::start(&Kind::Ours, &settings, &[("PEER_TEXT", text), ("PEER_FENCING", "record")])
-    };
-    peer.send("contend job 400 50");
-    peer
-}
-
-pub(super) fn contest(kind: &Kind, time: Duration) {
+/// `CONTEST_SEED` repeats the kills of a run.
+#[test]
+fn contest_with_peer_for_one_minute() {
     let seed = std::env::var("CONTEST_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     let mut rng = fastrand::Rng::with_seed(seed);
-    let world = World::new(kind);
-    let mut peers: Vec<Peer> = (0..CONTENDERS).map(|contender| start_peer(&world, kind, contender)).collect();
-    let names: Vec<String> = peers.iter().map(|peer| peer.name.clone()).collect();
-    let (mut journal, mut kills) = (Journal::default(), 0);
+    let world = World::new();
+    let mut contenders: Vec<Peer> = (0..CONTENDERS).map(|index| start_contender(&world, index)).collect();
+    let mut journal = Journal::default();
+
     let start = instant();
     let mut next_kill = Duration::from_secs(3);
-    while start.elapsed() < time {
-        read_output(&mut journal, &peers);
+    let mut kills = 0;
+    while start.elapsed() < CONTEST_TIME {
+        read_output(&mut journal, &contenders);
         if start.elapsed() >= next_kill {
             next_kill = start.elapsed() + Duration::from_millis(rng.u64(2_000..6_000));
-            let contender = rng.usize(0..CONTENDERS);
-            stop_peer(&mut journal, &mut peers[contender], contender);
+            let index = rng.usize(0..CONTENDERS);
+            kill_contender(&mut journal, &mut contenders[index], index);
             kills += 1;
-            peers[contender] = start_peer(&world, kind, contender);
+            contenders[index] = start_contender(&world, index);
         }
     }
 
-    // The lock is not fair, and a JVM that has just started loses most races. So the contest goes on without kills.
-    while !has_each_held_the_lock(&journal) && start.elapsed() < time + MAX_OVERTIME {
-        read_output(&mut journal, &peers);
+    // The lock is not fair, and a JVM that has just started loses most races. So the contest continues without kills.
+    while !has_each_had_enough_terms(&journal) && start.elapsed() < CONTEST_TIME + MAX_OVERTIME {
+        read_output(&mut journal, &contenders);
+    }
+    for (index, contender) in contenders.iter_mut().enumerate() {
+        kill_contender(&mut journal, contender, index);
     }
 
-    for (contender, peer) in peers.iter_mut().enumerate() {
-        stop_peer(&mut journal, peer, contender);
-    }
-    judge(&journal, &names, kills, seed);
+    let names: Vec<&str> = contenders.iter().map(|contender| contender.name.as_str()).collect();
+    println!("contest of {names:?}, seed {seed}: {kills} kills, {}", summary(&journal));
+    check(&journal);
 }
 
-fn read_output(journal: &mut Journal, peers: &[Peer]) {
-    for (contender, peer) in peers.iter().enumerate() {
-        while let Some(line) = peer.line(Duration::from_millis(1)) {
-            journal.line(contender, &line);
+fn start_contender(world: &World, index: usize) -> Peer {
+    let mut contender = if index == PEER {
+        world.cold_peer(PEER_LEASE, PEER_HEARTBEAT)
+    } else {
+        world.our_process(&format!("ours-{index}"), FencingTokens::FenceRecord)
+    };
+    contender.send(&format!("contend job {HOLD_MS} {PAUSE_MS}"));
+    contender
+}
+
+/// Kills a contender, and adds the rest of its output to the journal.
+fn kill_contender(journal: &mut Journal, contender: &mut Peer, index: usize) {
+    contender.kill();
+    while let Some(line) = contender.line_within(Duration::from_millis(200)) {
+        journal.add_line(index, &line);
+    }
+    journal.end_belief(index);
+}
+
+fn read_output(journal: &mut Journal, contenders: &[Peer]) {
+    for (index, contender) in contenders.iter().enumerate() {
+        while let Some(line) = contender.line_within(Duration::from_millis(1)) {
+            journal.add_line(index, &line);
         }
     }
 }
 
-fn count_terms(journal: &Journal, contender: usize) -> usize {
-    journal.beliefs.iter().filter(|belief| belief.holder == contender).count()
+fn terms_per_contender(journal: &Journal) -> Vec<usize> {
+    let terms_of = |index| journal.beliefs.iter().filter(|belief| belief.holder == index).count();
+    (0..CONTENDERS).map(terms_of).collect()
 }
 
-fn has_each_held_the_lock(journal: &Journal) -> bool {
-    (0..CONTENDERS).all(|contender| count_terms(journal, contender) >= MIN_TERMS)
+fn has_each_had_enough_terms(journal: &Journal) -> bool {
+    terms_per_contender(journal).iter().all(|&terms| terms >= MIN_TERMS)
 }
 
-fn stop_peer(journal: &mut Journal, peer: &mut Peer, contender: usize) {
-    peer.kill();
-    for line in peer.rest() {
-        journal.line(contender, &line);
-    }
-    journal.close(contender);
-}
-
-fn judge(journal: &Journal, names: &[String], kills: u32, seed: u64) {
-    let violations = violations(&journal.beliefs);
-    let tokens = || journal.beliefs.iter().filter_map(|belief| belief.token);
-    println!(
-        "contest of {names:?}, seed {seed}: terms {:?}, {kills} kills, {} violations, tokens {:?}..{:?}, {} accepted, {} refused by the fence, errors {:?}",
-        (0..CONTENDERS).map(|contender| count_terms(journal, contender)).collect::<Vec<_>>(),
-        violations.len(),
-        tokens().min(),
-        tokens().max(),
+fn summary(journal: &Journal) -> String {
+    let fencing_tokens = || journal.beliefs.iter().filter_map(|belief| belief.token);
+    format!(
+        "terms {:?}, {} violations, fencing tokens {:?}..{:?}, {} accepted, {} refused by the fence, errors {:?}",
+        terms_per_contender(journal),
+        violations(&journal.beliefs).len(),
+        fencing_tokens().min(),
+        fencing_tokens().max(),
         journal.accepted.len(),
         journal.refused.len(),
         journal.errors
-    );
-    assert!(has_each_held_the_lock(journal), "each contender must have held the lock");
-    for violation in &violations {
-        // A client without a margin reports its end slightly late. No other overlap is allowed.
-        let is_late_report = matches!(violation, Violation::Overlap(overlap)
-            if overlap.first.holder == OTHER_CLIENT && Duration::from_nanos(overlap.length()) <= REPORTING_DELAY);
-        assert!(is_late_report, "{violation}");
+    )
+}
+
+/// Whether the violation is only the peer's late report of the end of its lock. The peer keeps no safety margin.
+fn is_late_report(violation: &Violation<usize>) -> bool {
+    let Violation::Overlap(overlap) = violation else { return false };
+    overlap.first.holder == PEER && Duration::from_nanos(overlap.length()) <= REPORTING_DELAY
+}
+
+fn check(journal: &Journal) {
+    assert!(has_each_had_enough_terms(journal), "a contender had too few terms: {:?}", terms_per_contender(journal));
+    for violation in violations(&journal.beliefs) {
+        assert!(is_late_report(&violation), "{violation}");
     }
+
     assert!(journal.refused.is_empty(), "a current holder was refused by the fence: {:?}", journal.refused);
-    assert!(journal.accepted.len() > 4, "the fenced record was written");
-    let unexpected = journal.errors.iter().filter(|error| !error.contains("error refused") && !error.contains("lost"));
-    assert_eq!(unexpected.count(), 0, "{:?}", journal.errors);
+    assert_in_range("the accepted fenced writes", journal.accepted.len(), 5..);
+
+    for error in &journal.errors {
+        let is_expected = error.contains("error refused") || error.contains("lost");
+        assert!(is_expected, "a contender reported an unexpected error: {error}");
+    }
 }

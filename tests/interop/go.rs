@@ -1,5 +1,5 @@
-//! A scripted Go peer. It sends the requests that dynamolock v5.0.0 really sent, in the order of its algorithm, with
-//! its own key, owner, lease, versions and data. The requests were captured with their responses in
+//! A scripted Go peer. It sends the requests that dynamolock v5.0.0 really sent, in the order of its algorithm,
+//! with the test's key, owner, lease, versions and data. The requests were captured with their responses in
 //! `dynamolock-v5.0.0.requests.jsonl`.
 
 use std::collections::HashMap;
@@ -16,358 +16,409 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
 
-use super::commands::{Verbs, attributes, serve};
+use super::commands::{
+    Commands, TICK_INTERVAL, exit_at_end_of_input, parse_attributes, parse_data, parse_millis, print_error, serve,
+};
 
-/// Line numbers of the capture, from 0. The capture also says what the program was doing at each request.
-mod captured {
-    pub(super) const GET: usize = 1;
-    pub(super) const PUT_FREE: usize = 14;
-    pub(super) const PUT_EXPIRED: usize = 19;
-    pub(super) const HEARTBEAT: usize = 3;
-    pub(super) const HEARTBEAT_WITH_DATA: usize = 4;
-    pub(super) const HEARTBEAT_WITHOUT_DATA: usize = 5;
-    pub(super) const RELEASE: usize = 6;
-    pub(super) const DELETE: usize = 12;
+/// The attributes that dynamolock itself manages. It calls all others *additional* attributes.
+const OWN_ATTRIBUTES: [&str; 6] = ["key", "ownerName", "leaseDuration", "recordVersionNumber", "isReleased", "data"];
+/// The test server checks no signature.
+const AUTHORIZATION: &str =
+    "AWS4-HMAC-SHA256 Credential=x/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0";
+
+/// A captured request. The discriminant is the request's line in the capture, counted from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Captured {
+    Get = 1,
+    Heartbeat = 3,
+    HeartbeatReplacingData = 4,
+    HeartbeatDeletingData = 5,
+    Release = 6,
+    Delete = 12,
+    PutFree = 14,
+    PutExpired = 19,
 }
 
-struct Capture {
-    requests: Vec<Value>,
+struct Request {
+    operation: String,
+    body: Value,
 }
 
-impl Capture {
-    fn load() -> Self {
-        let lines = include_str!("dynamolock-v5.0.0.requests.jsonl").lines();
-        Self { requests: lines.map(|line| serde_json::from_str(line).unwrap()).collect() }
-    }
-
-    /// The request of `line` with these values filled in. Each place is a JSON pointer into the captured request.
-    fn fill(&self, line: usize, table: &str, places: &[(&str, Value)]) -> (String, Value) {
-        let captured = &self.requests[line];
-        let mut request = captured["request"].clone();
-        for (place, value) in places.iter().chain([&("/TableName", json!(table))]) {
-            *request.pointer_mut(place).unwrap_or_else(|| panic!("line {line} has no {place}")) = value.clone();
-        }
-        (captured["operation"].as_str().unwrap().to_owned(), request)
+impl Request {
+    /// Replaces a value of the captured request. `pointer` is a JSON pointer into the body.
+    fn set(&mut self, pointer: &str, value: Value) {
+        let place = self.body.pointer_mut(pointer);
+        *place.unwrap_or_else(|| panic!("the captured {} has no {pointer}", self.operation)) = value;
     }
 }
 
 /// What the client knows of a lock that it holds.
 #[derive(Debug, Clone)]
-struct Held {
+struct HeldLock {
     version: String,
-    /// The start of its lease.
-    lookup: Instant,
-    /// After a loss, the client stops the heartbeats without marking the lock as lost.
+    /// The start of the lease, which dynamolock calls the lookup time.
+    lease_start: Instant,
+    /// After a refused heartbeat, dynamolock stops the heartbeats without marking the lock as lost.
     has_heartbeats: bool,
 }
 
-/// The client's own attributes. All others are additional ones.
-const OWN: [&str; 6] = ["key", "ownerName", "leaseDuration", "recordVersionNumber", "isReleased", "data"];
-
-#[derive(Debug, PartialEq, Eq)]
-enum Put {
-    Applied,
-    Refused,
+/// A version of another client's record that a waiting client has read.
+struct Observation {
+    version: Value,
+    first_seen_at: Instant,
+    lease: Duration,
 }
 
 #[derive(Clone)]
-struct Go {
+struct GoPeer {
     settings: Settings,
     runtime: Arc<Runtime>,
     http: Client<HttpConnector, Full<Bytes>>,
-    capture: Arc<Capture>,
-    held: Arc<Mutex<HashMap<String, Held>>>,
-    /// Heartbeats and releases exclude each other, as in the original.
-    mutex: Arc<Mutex<()>>,
+    capture: Arc<Vec<Value>>,
+    held: Arc<Mutex<HashMap<String, HeldLock>>>,
+    /// Heartbeats and releases exclude each other, as in dynamolock.
+    one_write_at_a_time: Arc<Mutex<()>>,
 }
 
 pub(super) fn main() {
-    let go = Go {
+    let lines = include_str!("dynamolock-v5.0.0.requests.jsonl").lines();
+    let mut peer = GoPeer {
         settings: Settings::from_env(),
         runtime: Arc::new(Runtime::new().unwrap()),
         http: Client::builder(TokioExecutor::new()).build_http(),
-        capture: Arc::new(Capture::load()),
+        capture: Arc::new(lines.map(|line| serde_json::from_str(line).unwrap()).collect()),
         held: Arc::default(),
-        mutex: Arc::default(),
+        one_write_at_a_time: Arc::default(),
     };
-    if !go.settings.heartbeat.is_zero() {
-        let client = go.clone();
-        std::thread::spawn(move || {
-            loop {
-                std::thread::sleep(client.settings.heartbeat);
-                let keys: Vec<String> = client.held.lock().unwrap().keys().cloned().collect();
-                for key in keys {
-                    // A failed heartbeat is logged and retried in the next round, as in the original.
-                    let _ = client.heartbeat(&key, "-");
-                }
-            }
-        });
+
+    if !peer.settings.heartbeat.is_zero() {
+        let peer = peer.clone();
+        std::thread::spawn(move || peer.send_heartbeats_forever());
     }
-    serve("dynamolock-scripted", "v5.0.0", &mut { go });
+    serve("dynamolock-scripted", "v5.0.0", &mut peer);
+}
+
+impl Commands for GoPeer {
+    fn execute(&mut self, command: &str, arguments: &[&str]) -> Result<String, String> {
+        let response = match (command, arguments) {
+            ("acquire", [key, wait, data, attributes]) => {
+                let is_acquired =
+                    self.acquire(key, parse_millis(wait), parse_data(data), &parse_attributes(attributes))?;
+                if is_acquired { "acquired" } else { "refused" }
+            }
+            ("try", [key]) => {
+                let is_acquired = self.try_acquire(key)?;
+                if is_acquired { "acquired" } else { "refused" }
+            }
+            ("beat", [key, data]) => {
+                let is_renewed = self.heartbeat(key, parse_data(data))?;
+                if is_renewed { "ok" } else { "lost" }
+            }
+            ("release", [key, mode]) => {
+                let captured = if *mode == "delete" { Captured::Delete } else { Captured::Release };
+                if self.release(key, captured)? { "released" } else { "lost" }
+            }
+            ("believes", [key]) if self.is_valid(key) => "yes",
+            ("believes", [_]) => "no",
+            ("get", [key]) => return self.get(key),
+            ("contend", [key, hold, pause]) => self.contend(key, parse_millis(hold), parse_millis(pause)),
+            _ => return Err(format!("not a command: {command} {arguments:?}")),
+        };
+        Ok(response.to_owned())
+    }
+}
+
+impl GoPeer {
+    /// A copy of a captured request, for this peer's table.
+    fn request(&self, captured: Captured) -> Request {
+        let line = &self.capture[captured as usize];
+        let operation = line["operation"].as_str().unwrap().to_owned();
+        let mut request = Request { operation, body: line["request"].clone() };
+        request.set("/TableName", json!(self.settings.table));
+        request
+    }
+
+    /// A copy of a captured write whose condition is that this peer still holds the lock.
+    fn holders_request(&self, captured: Captured, key: &str, lock: &HeldLock) -> Request {
+        let mut request = self.request(captured);
+        request.set("/Key/key", text(key));
+        request.set("/ExpressionAttributeValues/:0", text(&lock.version));
+        request.set("/ExpressionAttributeValues/:1", text(&self.settings.owner));
+        request
+    }
+
+    /// Returns the body of a successful response, or the text of the error.
+    fn send(&self, request: &Request) -> Result<Value, String> {
+        let request = hyper::Request::post(&self.settings.endpoint)
+            .header("x-amz-target", format!("DynamoDB_20120810.{}", request.operation))
+            .header("content-type", "application/x-amz-json-1.0")
+            .header("authorization", AUTHORIZATION)
+            .body(Full::new(Bytes::from(request.body.to_string())))
+            .unwrap();
+
+        self.runtime.block_on(async {
+            let response = self.http.request(request).await.map_err(|error| error.to_string())?;
+            let is_success = response.status().is_success();
+            let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
+            let body = String::from_utf8_lossy(&body).into_owned();
+            if is_success { serde_json::from_str(&body).map_err(|error| error.to_string()) } else { Err(body) }
+        })
+    }
+
+    /// Sends a conditional write. Returns whether its condition held.
+    fn write(&self, request: &Request) -> Result<bool, String> {
+        match self.send(request) {
+            Ok(_) => Ok(true),
+            Err(error) if error.contains("ConditionalCheckFailed") => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn read(&self, key: &str) -> Result<Option<Value>, String> {
+        let mut request = self.request(Captured::Get);
+        request.set("/Key/key", text(key));
+        let response = self.send(&request)?;
+        Ok(response.get("Item").filter(|item| !item.is_null()).cloned())
+    }
+
+    fn lease_attribute(&self) -> Value {
+        let seconds = self.settings.lease.as_secs_f64();
+        assert!(seconds < 60.0, "Go would write a lease of {seconds} s with minutes");
+        text(&format!("{seconds}s"))
+    }
+
+    /// Claims the lock with a whole new item, which has these additional attributes. The item keeps the data of the
+    /// `existing` item unless `data` replaces it. Returns whether the claim succeeded.
+    fn claim(
+        &self,
+        captured: Captured,
+        key: &str,
+        existing: Option<&Value>,
+        data: Option<&str>,
+        attributes: &Map<String, Value>,
+    ) -> Result<bool, String> {
+        let version = new_version();
+        let mut request = self.request(captured);
+        request.set("/Item/key", text(key));
+        request.set("/Item/ownerName", text(&self.settings.owner));
+        request.set("/Item/leaseDuration", self.lease_attribute());
+        request.set("/Item/recordVersionNumber", text(&version));
+        if captured == Captured::PutExpired {
+            let expired = existing.expect("a takeover follows a read of the expired record");
+            request.set("/ExpressionAttributeValues/:0", expired["recordVersionNumber"].clone());
+        }
+
+        let item = request.body["Item"].as_object_mut().unwrap();
+        item.extend(attributes.clone());
+        if let Some(data) = data {
+            item.insert("data".into(), binary(data));
+        } else if let Some(old_data) = existing.and_then(|existing| existing.get("data")) {
+            item.insert("data".into(), old_data.clone());
+        }
+
+        let lease_start = instant();
+        let is_claimed = self.write(&request)?;
+        if is_claimed {
+            self.held.lock().unwrap().insert(key.to_owned(), HeldLock { version, lease_start, has_heartbeats: true });
+        }
+        Ok(is_claimed)
+    }
+
+    /// The acquisition loop of dynamolock, which claims the record when it is free or has not changed for a lease. The
+    /// loop gives up after the record's lease plus `wait`. Returns whether the lock was acquired.
+    fn acquire(
+        &self,
+        key: &str,
+        wait: Duration,
+        data: Option<&str>,
+        attributes: &[(&str, &str)],
+    ) -> Result<bool, String> {
+        let start = instant();
+        let mut time_limit = wait;
+        let mut observation: Option<Observation> = None;
+        let mut attributes = attributes.iter().map(|&(name, value)| (name.to_owned(), text(value))).collect();
+
+        loop {
+            let existing = self.read(key)?;
+            merge_additional_attributes(&mut attributes, existing.as_ref());
+
+            let mut claim = None;
+            if let Some(item) = &existing {
+                let lease = parse_go_duration(item["leaseDuration"]["S"].as_str().unwrap_or_default())?;
+                let version = &item["recordVersionNumber"];
+                if is_released(item) {
+                    claim = Some(Captured::PutFree);
+                } else if let Some(unchanged) = observation.as_ref().filter(|seen| seen.version == *version) {
+                    if unchanged.first_seen_at.elapsed() > unchanged.lease {
+                        claim = Some(Captured::PutExpired);
+                    }
+                } else {
+                    if observation.is_none() {
+                        time_limit += lease;
+                    }
+                    observation = Some(Observation { version: version.clone(), first_seen_at: instant(), lease });
+                }
+            } else {
+                claim = Some(Captured::PutFree);
+            }
+
+            if let Some(captured) = claim {
+                if self.claim(captured, key, existing.as_ref(), data, &attributes)? {
+                    return Ok(true);
+                }
+            } else if start.elapsed() > time_limit {
+                return Ok(false);
+            }
+            std::thread::sleep(self.settings.poll.expect("the tests set the poll interval"));
+        }
+    }
+
+    /// The option `FailIfLocked` of dynamolock, which refuses any record that is not released, however old it is.
+    fn try_acquire(&self, key: &str) -> Result<bool, String> {
+        let existing = self.read(key)?;
+        if existing.as_ref().is_some_and(|item| !is_released(item)) {
+            return Ok(false);
+        }
+
+        let mut attributes = Map::new();
+        merge_additional_attributes(&mut attributes, existing.as_ref());
+        self.claim(Captured::PutFree, key, existing.as_ref(), None, &attributes)
+    }
+
+    fn send_heartbeats_forever(&self) {
+        loop {
+            std::thread::sleep(self.settings.heartbeat);
+            let keys: Vec<String> = self.held.lock().unwrap().keys().cloned().collect();
+            for key in keys {
+                // dynamolock only logs a failed heartbeat, and tries again in the next round.
+                let _ = self.heartbeat(&key, None);
+            }
+        }
+    }
+
+    /// `data` is the new data in base64, or `delete`. Returns whether the lease was renewed.
+    fn heartbeat(&self, key: &str, data: Option<&str>) -> Result<bool, String> {
+        let _guard = self.one_write_at_a_time.lock().unwrap();
+        let Some(lock) = self.held.lock().unwrap().get(key).cloned() else { return Ok(false) };
+        if !lock.has_heartbeats || lock.lease_start.elapsed() > self.settings.lease {
+            return Ok(false);
+        }
+
+        let mut request = match data {
+            None => self.holders_request(Captured::Heartbeat, key, &lock),
+            Some("delete") => self.holders_request(Captured::HeartbeatDeletingData, key, &lock),
+            Some(data) => {
+                let mut request = self.holders_request(Captured::HeartbeatReplacingData, key, &lock);
+                request.set("/ExpressionAttributeValues/:4", binary(data));
+                request
+            }
+        };
+        let version = new_version();
+        request.set("/ExpressionAttributeValues/:2", self.lease_attribute());
+        request.set("/ExpressionAttributeValues/:3", text(&version));
+
+        let lease_start = instant();
+        let is_renewed = self.write(&request)?;
+        let mut held = self.held.lock().unwrap();
+        if is_renewed {
+            held.insert(key.to_owned(), HeldLock { version, lease_start, has_heartbeats: true });
+        } else if let Some(lock) = held.get_mut(key) {
+            lock.has_heartbeats = false;
+        }
+        Ok(is_renewed)
+    }
+
+    /// `captured` is the request that keeps or deletes the record. Returns whether the peer still held the lock.
+    fn release(&self, key: &str, captured: Captured) -> Result<bool, String> {
+        let _guard = self.one_write_at_a_time.lock().unwrap();
+        let Some(lock) = self.held.lock().unwrap().remove(key) else { return Ok(false) };
+        self.write(&self.holders_request(captured, key, &lock))
+    }
+
+    fn is_valid(&self, key: &str) -> bool {
+        let held = self.held.lock().unwrap();
+        held.get(key).is_some_and(|lock| lock.lease_start.elapsed() <= self.settings.lease)
+    }
+
+    /// The method `Get` of dynamolock knows no lease start for another client's lock. So it reports such a lock as
+    /// expired, whatever the holder does.
+    fn get(&self, key: &str) -> Result<String, String> {
+        let Some(item) = self.read(key)? else { return Ok("absent".into()) };
+
+        let owner = item["ownerName"]["S"].as_str().unwrap_or("-");
+        let lease_ms = parse_go_duration(item["leaseDuration"]["S"].as_str().unwrap_or("-"))?.as_millis();
+        let released = u8::from(item["isReleased"] == text("1"));
+        let expired = u8::from(!self.is_valid(key));
+        let data = item["data"]["B"].as_str().unwrap_or("-");
+        Ok(format!("record {owner} {lease_ms} {released} {expired} {data}"))
+    }
+
+    fn contend(&self, key: &str, hold: Duration, pause: Duration) -> ! {
+        exit_at_end_of_input();
+        loop {
+            match self.acquire(key, Duration::from_secs(3_600), None, &[]) {
+                Ok(true) => self.hold_and_release(key, hold),
+                Ok(false) => print_error("refused"),
+                Err(error) => print_error(&error),
+            }
+            std::thread::sleep(pause);
+        }
+    }
+
+    /// One term of a contender.
+    fn hold_and_release(&self, key: &str, hold: Duration) {
+        println!("from {} -", now());
+        let start = instant();
+        while self.is_valid(key) && start.elapsed() < hold {
+            println!("tick {}", now());
+            std::thread::sleep(TICK_INTERVAL);
+        }
+
+        println!("to {}", now());
+        let _ = self.release(key, Captured::Release);
+    }
 }
 
 fn text(value: &str) -> Value {
     json!({ "S": value })
 }
 
-impl Go {
-    fn send(&self, (operation, body): (String, Value)) -> Result<Value, String> {
-        let request = hyper::Request::post(&self.settings.endpoint)
-            .header("x-amz-target", format!("DynamoDB_20120810.{operation}"))
-            .header("content-type", "application/x-amz-json-1.0")
-            .header("authorization", "AWS4-HMAC-SHA256 Credential=x/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0")
-            .body(Full::new(Bytes::from(body.to_string())))
-            .unwrap();
-        self.runtime.block_on(async {
-            let response = self.http.request(request).await.map_err(|error| error.to_string())?;
-            let applied = response.status().is_success();
-            let body = response.into_body().collect().await.map_err(|error| error.to_string())?.to_bytes();
-            let body = String::from_utf8_lossy(&body).into_owned();
-            if applied { serde_json::from_str(&body).map_err(|error| error.to_string()) } else { Err(body) }
-        })
-    }
+fn binary(base64: &str) -> Value {
+    json!({ "B": base64 })
+}
 
-    /// A conditional write. Returns whether its condition held.
-    fn put(&self, request: (String, Value)) -> Result<Put, String> {
-        match self.send(request) {
-            Ok(_) => Ok(Put::Applied),
-            Err(error) if error.contains("ConditionalCheckFailed") => Ok(Put::Refused),
-            Err(error) => Err(error),
-        }
-    }
+fn is_released(item: &Value) -> bool {
+    item.get("isReleased").is_some()
+}
 
-    fn key(key: &str) -> (&'static str, Value) {
-        ("/Key/key", text(key))
-    }
-
-    /// The format is `<nanoseconds>:<52 base32 characters>`.
-    fn version() -> String {
-        const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-        let random = std::iter::repeat_with(|| char::from(BASE32[fastrand::usize(0..32)])).take(52);
-        format!("{}:{}", now(), random.collect::<String>())
-    }
-
-    fn lease_text(&self) -> Value {
-        let seconds = self.settings.lease.as_secs_f64();
-        assert!(seconds < 60.0, "Go writes minutes otherwise");
-        text(&format!("{seconds}s"))
-    }
-
-    fn read(&self, key: &str) -> Result<Option<Value>, String> {
-        let response = self.send(self.capture.fill(captured::GET, &self.settings.table, &[Self::key(key)]))?;
-        Ok(response.get("Item").filter(|item| !item.is_null()).cloned())
-    }
-
-    /// Claims the lock with a whole new item. It contains these additional attributes, and keeps the data that was read
-    /// unless `data` replaces it.
-    fn claim(
-        &self,
-        line: usize,
-        key: &str,
-        existing: Option<&Value>,
-        data: &str,
-        attributes: &Map<String, Value>,
-    ) -> Result<bool, String> {
-        let version = Self::version();
-        let mut places = vec![
-            ("/Item/key", text(key)),
-            ("/Item/ownerName", text(&self.settings.owner)),
-            ("/Item/leaseDuration", self.lease_text()),
-            ("/Item/recordVersionNumber", text(&version)),
-        ];
-        if line == captured::PUT_EXPIRED {
-            let old = existing.expect("an expired record was read");
-            places.push(("/ExpressionAttributeValues/:0", old["recordVersionNumber"].clone()));
-        }
-        let (operation, mut request) = self.capture.fill(line, &self.settings.table, &places);
-        let item = request["Item"].as_object_mut().unwrap();
-        item.extend(attributes.clone());
-        let kept = existing.and_then(|existing| existing.get("data")).filter(|_| data == "-").cloned();
-        if let Some(data) = kept.or_else(|| (data != "-").then(|| json!({ "B": data }))) {
-            item.insert("data".into(), data);
-        }
-        let sent = instant();
-        let applied = self.put((operation, request))? == Put::Applied;
-        if applied {
-            self.held.lock().unwrap().insert(key.to_owned(), Held { version, lookup: sent, has_heartbeats: true });
-        }
-        Ok(applied)
-    }
-
-    /// The client's loop: reads the record, claims it if it is free, and otherwise waits for the lease of the record
-    /// and the additional time.
-    ///
-    /// Additional attributes of an earlier read take precedence over the current ones. The original merges them in this
-    /// way, and so it restores old values.
-    fn acquire(&self, key: &str, wait: Duration, data: &str, more: &[(String, String)]) -> Result<bool, String> {
-        let start = instant();
-        let mut time_limit = wait;
-        let mut observed: Option<(Value, Instant, Duration)> = None;
-        let mut attributes: Map<String, Value> = more.iter().map(|(name, value)| (name.clone(), text(value))).collect();
-        loop {
-            let existing = self.read(key)?;
-            for (name, value) in existing.as_ref().and_then(Value::as_object).into_iter().flatten() {
-                if !OWN.contains(&name.as_str()) {
-                    attributes.entry(name.clone()).or_insert_with(|| value.clone());
-                }
-            }
-            let line = match &existing {
-                None => Some(captured::PUT_FREE),
-                Some(item) => {
-                    let lease = go_duration(item["leaseDuration"]["S"].as_str().unwrap_or_default())?;
-                    let version = &item["recordVersionNumber"];
-                    match &observed {
-                        _ if item.get("isReleased").is_some() => Some(captured::PUT_FREE),
-                        Some((seen, since, lease)) if seen == version => {
-                            (instant().duration_since(*since) > *lease).then_some(captured::PUT_EXPIRED)
-                        }
-                        _ => {
-                            if observed.is_none() {
-                                time_limit += lease;
-                            }
-                            observed = Some((version.clone(), instant(), lease));
-                            None
-                        }
-                    }
-                }
-            };
-            if let Some(line) = line {
-                if self.claim(line, key, existing.as_ref(), data, &attributes)? {
-                    return Ok(true);
-                }
-            } else if start.elapsed() > time_limit {
-                return Ok(false);
-            }
-            std::thread::sleep(self.settings.poll.expect("the tests choose the pause"));
-        }
-    }
-
-    /// `FailIfLocked`: refuses if the record is held, whoever holds it and for however long.
-    fn try_once(&self, key: &str) -> Result<bool, String> {
-        let existing = self.read(key)?;
-        if existing.as_ref().is_some_and(|item| item.get("isReleased").is_none()) {
-            return Ok(false);
-        }
-        let mut attributes = existing.as_ref().and_then(Value::as_object).cloned().unwrap_or_default();
-        attributes.retain(|name, _| !OWN.contains(&name.as_str()));
-        self.claim(captured::PUT_FREE, key, existing.as_ref(), "-", &attributes)
-    }
-
-    fn heartbeat(&self, key: &str, data: &str) -> Result<bool, String> {
-        let _guard = self.mutex.lock().unwrap();
-        let Some(held) = self.held.lock().unwrap().get(key).cloned().filter(|held| held.has_heartbeats) else {
-            return Ok(false);
-        };
-        if held.lookup.elapsed() > self.settings.lease {
-            return Ok(false);
-        }
-        let new = Self::version();
-        let mut places = vec![
-            Self::key(key),
-            ("/ExpressionAttributeValues/:0", text(&held.version)),
-            ("/ExpressionAttributeValues/:1", text(&self.settings.owner)),
-            ("/ExpressionAttributeValues/:2", self.lease_text()),
-            ("/ExpressionAttributeValues/:3", text(&new)),
-        ];
-        let line = match data {
-            "-" => captured::HEARTBEAT,
-            "delete" => captured::HEARTBEAT_WITHOUT_DATA,
-            data => {
-                places.push(("/ExpressionAttributeValues/:4", json!({ "B": data })));
-                captured::HEARTBEAT_WITH_DATA
-            }
-        };
-        let sent = instant();
-        let applied = self.put(self.capture.fill(line, &self.settings.table, &places))? == Put::Applied;
-        let mut locks = self.held.lock().unwrap();
-        if applied {
-            locks.insert(key.to_owned(), Held { version: new, lookup: sent, has_heartbeats: true });
-        } else if let Some(lock) = locks.get_mut(key) {
-            lock.has_heartbeats = false;
-        }
-        Ok(applied)
-    }
-
-    fn release(&self, key: &str, delete: bool) -> Result<bool, String> {
-        let _guard = self.mutex.lock().unwrap();
-        let Some(held) = self.held.lock().unwrap().remove(key) else { return Ok(false) };
-        let line = if delete { captured::DELETE } else { captured::RELEASE };
-        let places = [
-            Self::key(key),
-            ("/ExpressionAttributeValues/:0", text(&held.version)),
-            ("/ExpressionAttributeValues/:1", text(&self.settings.owner)),
-        ];
-        Ok(self.put(self.capture.fill(line, &self.settings.table, &places))? == Put::Applied)
-    }
-
-    fn is_valid(&self, key: &str) -> bool {
-        let locks = self.held.lock().unwrap();
-        locks.get(key).is_some_and(|held| held.lookup.elapsed() <= self.settings.lease)
-    }
-
-    /// `Get` returns a lock of another client without a lookup time, so it counts as expired, whatever its holder does.
-    fn get(&self, key: &str) -> Result<String, String> {
-        let Some(item) = self.read(key)? else { return Ok("absent".into()) };
-        let field = |name: &str| item[name]["S"].as_str().unwrap_or("-").to_owned();
-        let released = u8::from(item["isReleased"] == text("1"));
-        let lease = go_duration(&field("leaseDuration"))?.as_millis();
-        let data = item["data"]["B"].as_str().unwrap_or("-");
-        let expired = u8::from(!self.is_valid(key));
-        Ok(format!("record {} {lease} {released} {expired} {data}", field("ownerName")))
-    }
-
-    fn contend(&self, key: &str, hold: Duration, pause: Duration) -> ! {
-        std::thread::spawn(|| {
-            std::io::stdin().lines().for_each(drop);
-            std::process::exit(0);
-        });
-        loop {
-            match self.acquire(key, Duration::from_secs(3_600), "-", &[]) {
-                Ok(true) => {
-                    println!("from {} -", now());
-                    let start = instant();
-                    while self.is_valid(key) && start.elapsed() < hold {
-                        println!("tick {}", now());
-                        std::thread::sleep(Duration::from_millis(5));
-                    }
-                    println!("to {}", now());
-                    let _ = self.release(key, false);
-                }
-                Ok(false) => println!("error refused"),
-                Err(error) => println!("error {}", error.replace('\n', " ")),
-            }
-            std::thread::sleep(pause);
+/// Adds the item's additional attributes. As in dynamolock, the value of an earlier read takes precedence, so an
+/// acquisition that has waited restores old values.
+fn merge_additional_attributes(attributes: &mut Map<String, Value>, item: Option<&Value>) {
+    let Some(item) = item.and_then(Value::as_object) else { return };
+    for (name, value) in item {
+        if !OWN_ATTRIBUTES.contains(&name.as_str()) {
+            attributes.entry(name.clone()).or_insert_with(|| value.clone());
         }
     }
 }
 
+/// A record version in the format of dynamolock: `<nanoseconds>:<52 base32 characters>`.
+fn new_version() -> String {
+    const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+    let random: String = (0..52).map(|_| char::from(BASE32[fastrand::usize(0..32)])).collect();
+    format!("{}:{random}", now())
+}
+
 /// Parses a lease as Go does. Digits without a unit are an error.
-fn go_duration(text: &str) -> Result<Duration, String> {
+fn parse_go_duration(text: &str) -> Result<Duration, String> {
     let error = || format!("cannot parse lease duration {text:?}");
-    let (digits, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(error)?);
+    let unit_start = text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(error)?;
+    let (digits, unit) = text.split_at(unit_start);
     let number: f64 = digits.parse().map_err(|_| error())?;
+
     match unit {
         "s" => Ok(Duration::from_secs_f64(number)),
         "ms" => Ok(Duration::from_secs_f64(number / 1_000.0)),
         _ => Err(error()),
-    }
-}
-
-impl Verbs for Go {
-    fn execute(&mut self, verb: &str, arguments: &[&str]) -> Result<String, String> {
-        let response = |yes: bool, words: [&str; 2]| Ok(words[usize::from(!yes)].to_owned());
-        let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
-        match (verb, arguments) {
-            ("acquire", [key, wait, data, more]) => {
-                response(self.acquire(key, millis(wait), data, &attributes(more))?, ["acquired", "refused"])
-            }
-            ("try", [key]) => response(self.try_once(key)?, ["acquired", "refused"]),
-            ("beat", [key, data]) => response(self.heartbeat(key, data)?, ["ok", "lost"]),
-            ("release", [key, mode]) => response(self.release(key, *mode == "delete")?, ["released", "lost"]),
-            ("believes", [key]) => response(self.is_valid(key), ["yes", "no"]),
-            ("get", [key]) => self.get(key),
-            ("contend", [key, hold, pause]) => self.contend(key, millis(hold), millis(pause)),
-            _ => Err(format!("not a command: {verb} {arguments:?}")),
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! The journal of a contest: which contender considered itself the holder, for how long, and with which token.
+//! The journal of a contest: which contender considered itself the holder, for how long, and with which fencing token.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +6,33 @@ use dynamo_elector_rig::exclusion::Hold;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
+    /// The beliefs that have not ended yet, by contender.
     open: BTreeMap<usize, Hold<usize>>,
-    /// When each contender considered itself the holder, in nanoseconds of the clock of the host.
+    /// When each contender considered itself the holder, in nanoseconds of the host's clock.
     pub(crate) beliefs: Vec<Hold<usize>>,
-    /// Tokens that the fenced record has accepted and refused.
+    /// The fencing tokens of the fenced writes that the table accepted.
     pub(crate) accepted: Vec<u64>,
+    /// The fencing tokens of the fenced writes that the table refused.
     pub(crate) refused: Vec<u64>,
     pub(crate) errors: Vec<String>,
 }
 
 impl Journal {
     /// Adds one line of this contender's output.
-    pub(crate) fn line(&mut self, contender: usize, line: &str) {
+    pub(crate) fn add_line(&mut self, contender: usize, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
-        let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{line:?} of {contender}"));
+        let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("{contender} printed {line:?}"));
+
         match words[..] {
             ["from", at, token] => {
-                self.close(contender);
-                let token = (token != "-").then(|| number(token));
+                self.end_belief(contender);
+                let token = if token == "-" { None } else { Some(number(token)) };
                 self.open.insert(contender, Hold { holder: contender, token, from: number(at), until: number(at) });
             }
-            ["tick" | "to", at] => {
-                if let Some(belief) = self.open.get_mut(&contender) {
-                    belief.until = number(at);
-                }
-                if words[0] == "to" {
-                    self.close(contender);
-                }
+            ["tick", at] => self.extend_belief(contender, number(at)),
+            ["to", at] => {
+                self.extend_belief(contender, number(at));
+                self.end_belief(contender);
             }
             ["journal", token] => self.accepted.push(number(token)),
             ["fenced", token] => self.refused.push(number(token)),
@@ -40,29 +40,39 @@ impl Journal {
         }
     }
 
-    /// Ends the output of a contender. Its belief lasts until its last line.
-    pub(crate) fn close(&mut self, contender: usize) {
-        self.beliefs.extend(self.open.remove(&contender));
+    fn extend_belief(&mut self, contender: usize, until: u64) {
+        if let Some(belief) = self.open.get_mut(&contender) {
+            belief.until = until;
+        }
+    }
+
+    /// Ends the contender's open belief at the time of the contender's last line.
+    pub(crate) fn end_belief(&mut self, contender: usize) {
+        if let Some(belief) = self.open.remove(&contender) {
+            self.beliefs.push(belief);
+        }
     }
 }
 
 #[test]
 fn lines_become_beliefs() {
     let mut journal = Journal::default();
-    for (contender, line) in [
-        (0, "from 10 1"),
-        (0, "tick 20"),
-        (1, "from 15 -"),
-        (1, "to 40"),
-        (0, "to 21"),
-        (2, "from 40 2"),
-        (2, "tick 50"),
-        (2, "error unexpected"),
-    ] {
-        journal.line(contender, line);
-    }
-    journal.close(2);
-    let belief = |holder, token, from, until| Hold { holder, token, from, until };
-    assert_eq!(journal.beliefs, [belief(1, None, 15, 40), belief(0, Some(1), 10, 21), belief(2, Some(2), 40, 50)]);
+
+    journal.add_line(0, "from 10 1");
+    journal.add_line(0, "tick 20");
+    journal.add_line(1, "from 15 -");
+    journal.add_line(1, "to 40");
+    journal.add_line(0, "to 21");
+    journal.add_line(2, "from 40 2");
+    journal.add_line(2, "tick 50");
+    journal.add_line(2, "error unexpected");
+    journal.end_belief(2);
+
+    let expected = [
+        Hold { holder: 1, token: None, from: 15, until: 40 },
+        Hold { holder: 0, token: Some(1), from: 10, until: 21 },
+        Hold { holder: 2, token: Some(2), from: 40, until: 50 },
+    ];
+    assert_eq!(journal.beliefs, expected);
     assert_eq!(journal.errors, ["2: error unexpected"]);
 }

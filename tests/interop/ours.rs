@@ -3,157 +3,173 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::{ErrorKind, FencingTokens, LeaseFormat, Lock, LockClient, Timing};
+use aws_smithy_types::base64;
+use dynamo_elector::{ErrorKind, FencingTokens, LeaseFormat, Lock, LockClient, ReleaseOutcome, Timing};
 use dynamo_elector_rig::clock::{instant, now};
 use dynamo_elector_rig::peer::Settings;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use tokio::runtime::Runtime;
 
-use super::commands::{Verbs, attributes, base64, data, serve};
+use super::commands::{
+    Commands, TICK_INTERVAL, exit_at_end_of_input, parse_attributes, parse_data, parse_millis, print_error, serve,
+};
 
-/// A client of this crate with the settings of a peer, for a process or for the test itself.
-pub(crate) async fn client(settings: &Settings, text: LeaseFormat, fencing: FencingTokens) -> LockClient {
-    let timing = Timing::builder().lease(settings.lease).poll(settings.poll.expect("the tests choose the pause"));
-    let timing = timing.heartbeat(settings.heartbeat).build().expect("settings that hold");
+/// The variables that choose the client's `LeaseFormat` and `FencingTokens`, by the name of the variant.
+pub(crate) const LEASE_FORMAT_VARIABLE: &str = "PEER_LEASE_FORMAT";
+pub(crate) const FENCING_TOKENS_VARIABLE: &str = "PEER_FENCING_TOKENS";
+
+/// A client of this crate with the settings of a peer, for a peer process or for the test itself.
+pub(crate) async fn client(
+    settings: &Settings,
+    lease_format: LeaseFormat,
+    fencing_tokens: FencingTokens,
+) -> LockClient {
+    let poll = settings.poll.expect("the tests set the poll interval");
+    let timing = Timing::builder().lease(settings.lease).poll(poll).heartbeat(settings.heartbeat).build().unwrap();
+
     LockClient::builder(&renewing_client(&settings.endpoint, &ShortLived::default()), &settings.table)
         .owner(&settings.owner)
-        .lease_format(text)
-        .fencing_tokens(fencing)
+        .lease_format(lease_format)
+        .fencing_tokens(fencing_tokens)
         .timing(timing)
         .build()
         .await
-        .expect("a client")
+        .unwrap()
 }
 
-struct Ours {
+struct OurPeer {
     runtime: Runtime,
     locks: LockClient,
     held: HashMap<String, Lock>,
-    journal: aws_sdk_dynamodb::Client,
+    /// The client that sends the fenced writes of a contender.
+    dynamodb: aws_sdk_dynamodb::Client,
 }
 
 pub(super) fn main() {
     let settings = Settings::from_env();
-    let variable = |name: &str| std::env::var(name).unwrap_or_default();
-    let text = if variable("PEER_TEXT") == "java" { LeaseFormat::Milliseconds } else { LeaseFormat::GoDuration };
-    let fencing =
-        if variable("PEER_FENCING") == "record" { FencingTokens::FenceRecord } else { FencingTokens::LockRecord };
+    let lease_format = match std::env::var(LEASE_FORMAT_VARIABLE).as_deref() {
+        Ok("Milliseconds") => LeaseFormat::Milliseconds,
+        _ => LeaseFormat::GoDuration,
+    };
+    let fencing_tokens = match std::env::var(FENCING_TOKENS_VARIABLE).as_deref() {
+        Ok("FenceRecord") => FencingTokens::FenceRecord,
+        _ => FencingTokens::LockRecord,
+    };
+
     let runtime = Runtime::new().unwrap();
-    let locks = runtime.block_on(client(&settings, text, fencing));
-    let journal = renewing_client(&settings.endpoint, &ShortLived::default());
-    let mut ours = Ours { runtime, locks, held: HashMap::new(), journal };
-    serve("dynamo-elector", env!("CARGO_PKG_VERSION"), &mut ours);
+    let locks = runtime.block_on(client(&settings, lease_format, fencing_tokens));
+    let dynamodb = renewing_client(&settings.endpoint, &ShortLived::default());
+    let mut peer = OurPeer { runtime, locks, held: HashMap::new(), dynamodb };
+    serve("dynamo-elector", env!("CARGO_PKG_VERSION"), &mut peer);
 }
 
-fn describe(error: &dynamo_elector::Error) -> String {
+fn describe(error: dynamo_elector::Error) -> String {
     format!("{:?} {error}", error.kind())
 }
 
-impl Verbs for Ours {
-    fn execute(&mut self, verb: &str, arguments: &[&str]) -> Result<String, String> {
-        match (verb, arguments) {
-            ("acquire", [key, wait, with, more]) => self.acquire(key, wait, with, more),
-            ("try", [key]) => {
-                let lock = self.runtime.block_on(self.locks.try_acquire(*key)).map_err(|error| describe(&error))?;
-                Ok(lock.map_or("refused".into(), |lock| self.hold(key, lock)))
-            }
-            ("release", [key, "keep"]) => {
-                let lock = self.held.remove(*key).ok_or("not held")?;
-                let outcome =
-                    self.runtime.block_on(async { lock.release().await }).map_err(|error| describe(&error))?;
-                Ok(if outcome == dynamo_elector::ReleaseOutcome::Released { "released" } else { "lost" }.into())
-            }
+impl Commands for OurPeer {
+    fn execute(&mut self, command: &str, arguments: &[&str]) -> Result<String, String> {
+        match (command, arguments) {
+            ("acquire", [key, wait, data, attributes]) => self.acquire(key, parse_millis(wait), data, attributes),
+            ("try", [key]) => self.try_acquire(key),
+            ("release", [key, "keep"]) => self.release(key),
             ("believes", [key]) => {
-                let believes = self.held.get(*key).is_some_and(Lock::is_valid);
-                Ok(if believes { "yes" } else { "no" }.into())
+                let is_valid = self.held.get(*key).is_some_and(Lock::is_valid);
+                Ok(if is_valid { "yes" } else { "no" }.into())
             }
             ("get", [key]) => self.get(key),
-            ("contend", [key, hold, pause]) => {
-                let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
-                self.contend(key, millis(hold), millis(pause))
-            }
-            _ => Err(format!("not a command: {verb} {arguments:?}")),
+            ("contend", [key, hold, pause]) => self.contend(key, parse_millis(hold), parse_millis(pause)),
+            _ => Err(format!("not a command: {command} {arguments:?}")),
         }
     }
 }
 
-impl Ours {
-    fn hold(&mut self, key: &str, lock: Lock) -> String {
+impl OurPeer {
+    fn acquire(&mut self, key: &str, wait: Duration, data: &str, attributes: &str) -> Result<String, String> {
+        let mut acquire = self.locks.acquire(key).wait_up_to(wait);
+        if let Some(data) = parse_data(data) {
+            acquire = acquire.data(base64::decode(data).unwrap());
+        }
+        for (name, value) in parse_attributes(attributes) {
+            acquire = acquire.attribute(name, AttributeValue::S(value.to_owned()));
+        }
+
+        let lock = match self.runtime.block_on(async { acquire.await }) {
+            Ok(lock) => lock,
+            Err(error) if error.kind() == ErrorKind::Timeout => return Ok("refused".into()),
+            Err(error) => return Err(describe(error)),
+        };
         self.held.insert(key.to_owned(), lock);
-        "acquired".into()
+        Ok("acquired".into())
     }
 
-    fn acquire(&mut self, key: &str, wait: &str, with: &str, more: &str) -> Result<String, String> {
-        let mut acquire = self.locks.acquire(key).wait_up_to(Duration::from_millis(wait.parse().unwrap()));
-        if let Some(data) = data(with) {
-            acquire = acquire.data(data);
-        }
-        for (name, value) in attributes(more) {
-            acquire = acquire.attribute(name, AttributeValue::S(value));
-        }
-        match self.runtime.block_on(async { acquire.await }) {
-            Ok(lock) => Ok(self.hold(key, lock)),
-            Err(error) if error.kind() == ErrorKind::Timeout => Ok("refused".into()),
-            Err(error) => Err(describe(&error)),
-        }
+    fn try_acquire(&mut self, key: &str) -> Result<String, String> {
+        let tried = self.runtime.block_on(self.locks.try_acquire(key)).map_err(describe)?;
+        let Some(lock) = tried else { return Ok("refused".into()) };
+        self.held.insert(key.to_owned(), lock);
+        Ok("acquired".into())
+    }
+
+    fn release(&mut self, key: &str) -> Result<String, String> {
+        let lock = self.held.remove(key).ok_or("not held")?;
+        let outcome = self.runtime.block_on(async { lock.release().await }).map_err(describe)?;
+        Ok(if outcome == ReleaseOutcome::Released { "released" } else { "lost" }.into())
     }
 
     fn get(&self, key: &str) -> Result<String, String> {
-        let record = self.runtime.block_on(self.locks.get(key)).map_err(|error| describe(&error))?;
-        Ok(record.map_or("absent".into(), |record| {
-            let flag = u8::from;
-            format!(
-                "record {} {} {} {} {}",
-                record.owner(),
-                record.lease().as_millis(),
-                flag(record.is_released()),
-                flag(record.is_expired()),
-                base64(record.data())
-            )
-        }))
+        let record = self.runtime.block_on(self.locks.get(key)).map_err(describe)?;
+        let Some(record) = record else { return Ok("absent".into()) };
+
+        let lease_ms = record.lease().as_millis();
+        let released = u8::from(record.is_released());
+        let expired = u8::from(record.is_expired());
+        let data = record.data().map_or("-".into(), base64::encode);
+        Ok(format!("record {} {lease_ms} {released} {expired} {data}", record.owner()))
     }
 
-    /// In each term the contender also writes its fencing token to a journal, which is a record in another table.
-    fn contend(&self, key: &str, hold: Duration, pause: Duration) -> Result<String, String> {
-        std::thread::spawn(|| {
-            // The process ends when its input ends.
-            std::io::stdin().lines().for_each(drop);
-            std::process::exit(0);
-        });
+    fn contend(&self, key: &str, hold: Duration, pause: Duration) -> ! {
+        exit_at_end_of_input();
         self.runtime.block_on(async {
             loop {
                 match self.locks.acquire(key).await {
-                    Ok(lock) => self.term(lock, hold).await,
-                    Err(error) => println!("error {}", describe(&error)),
+                    Ok(lock) => self.hold_and_release(lock, hold).await,
+                    Err(error) => print_error(&describe(error)),
                 }
                 tokio::time::sleep(pause).await;
             }
         })
     }
 
-    async fn term(&self, lock: Lock, hold: Duration) {
+    /// One term of a contender. Besides what the protocol demands, the term sends one fenced write.
+    async fn hold_and_release(&self, lock: Lock, hold: Duration) {
         let start = instant();
-        match lock.fencing_token() {
-            Ok(token) => {
-                println!("from {} {token}", now());
-                self.append(token).await;
+        let fencing_token = match lock.fencing_token() {
+            Ok(fencing_token) => fencing_token,
+            Err(error) => {
+                print_error(&describe(error));
+                return;
             }
-            Err(error) => return println!("error {}", describe(&error)),
-        }
+        };
+        println!("from {} {fencing_token}", now());
+        self.send_fenced_write(fencing_token).await;
+
         while lock.is_valid() && start.elapsed() < hold {
             println!("tick {}", now());
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(TICK_INTERVAL).await;
         }
+
         println!("to {}", now());
         let _ = lock.release().await;
     }
 
-    /// R6, I4: refused if a term with a higher token has written before.
-    async fn append(&self, token: u64) {
-        let entry = AttributeValue::N(token.to_string());
+    /// R6, I4: appends the fencing token to an item of the table `journal`. The table refuses the write if a term with
+    /// a higher fencing token has written before.
+    async fn send_fenced_write(&self, fencing_token: u64) {
+        let entry = AttributeValue::N(fencing_token.to_string());
         let append = self
-            .journal
+            .dynamodb
             .update_item()
             .table_name("journal")
             .key("key", AttributeValue::S("journal".into()))
@@ -162,14 +178,11 @@ impl Ours {
             .expression_attribute_values(":token", entry.clone())
             .expression_attribute_values(":none", AttributeValue::L(Vec::new()))
             .expression_attribute_values(":entry", AttributeValue::L(vec![entry]));
+
         match append.send().await {
-            Ok(_) => println!("journal {token}"),
-            Err(error)
-                if error.as_service_error().is_some_and(|error| error.is_conditional_check_failed_exception()) =>
-            {
-                println!("fenced {token}");
-            }
-            Err(error) => println!("error {error:?}"),
+            Ok(_) => println!("journal {fencing_token}"),
+            Err(error) if error.code() == Some("ConditionalCheckFailedException") => println!("fenced {fencing_token}"),
+            Err(error) => print_error(&format!("{error:?}")),
         }
     }
 }

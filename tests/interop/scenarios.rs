@@ -1,475 +1,520 @@
-//! Scenarios for every other client. The leases are short: 2 s for the other client, 3 s for this crate's.
+//! Scenarios that every peer must pass. `PROTOCOL.md` describes the commands that the tests send to the peer.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{
-    Elector, ErrorKind, FencingTokens, Handoff, Key, Leadership, LeaseFormat, LockClient, LockRecord, Service,
-    WorkResult,
+    Elector, Error, ErrorKind, FencingTokens, Handoff, Key, Leadership, LeaseFormat, Lock, LockClient, LockRecord,
+    Service, WorkResult,
 };
+use dynamo_elector_rig::checks::{assert_acquired, assert_busy, assert_does_not_lead, assert_in_range, assert_valid};
 use dynamo_elector_rig::clock::instant;
-use dynamo_elector_rig::peer::Settings;
-use dynamo_elector_rig::sdk;
-use dynamo_elector_rig::server::Server;
-use tokio::runtime::Runtime;
+use futures::TryStreamExt;
+use tokio::time::{sleep, timeout};
 
-use super::ours;
-use super::peer::{Kind, Peer};
+use super::peer::Peer;
+use super::world::{OUR_HEARTBEAT, OUR_LEASE, PEER_HEARTBEAT, PEER_LEASE, POLL, World};
 
-const PEER_LEASE: Duration = Duration::from_secs(2);
-const OUR_LEASE: Duration = Duration::from_secs(3);
-const REFRESH: Duration = Duration::from_millis(100);
-/// How much a busy machine may add to any duration.
+/// How much longer than expected a busy machine may make a measured time.
 const SLACK: Duration = Duration::from_millis(900);
-/// `aGVsbG8=` is `hello`.
-const HELLO: &str = "aGVsbG8=";
+/// How much shorter than expected a measured time may be, because its start was noticed late.
+const LATE_START: Duration = Duration::from_millis(300);
 
-/// A table, a kind of peer, and this crate's clients.
-pub(super) struct World {
-    server: Server,
-    runtime: Runtime,
-    kind: Kind,
+const HELLO: &[u8] = b"hello";
+const HELLO_BASE64: &str = "aGVsbG8=";
+const WORLD_BASE64: &str = "d29ybGQ=";
+
+/// Acquires the free lock without data and attributes.
+const ACQUIRE: &str = "acquire job 0 - -";
+/// Acquires the free lock with the data `hello` and the attribute `team`.
+const ACQUIRE_WITH_DATA: &str = "acquire job 0 aGVsbG8= team=blue";
+/// Waits up to 20 s for the lock.
+const WAIT_FOR_LOCK: &str = "acquire job 20000 - -";
+const RELEASE: &str = "release job keep";
+
+/// The value of the attribute that [`ACQUIRE_WITH_DATA`] sets.
+fn team(record: &LockRecord) -> Option<&str> {
+    record.attributes().get("team").map(|value| value.as_s().unwrap().as_str())
 }
 
-impl World {
-    pub(super) fn new(kind: &Kind) -> Self {
-        let (server, runtime) = (Server::start(), Runtime::new().unwrap());
-        let client = sdk::client(&server.url());
-        runtime.block_on(async {
-            for table in ["locks", "journal"] {
-                let table = LockClient::builder(&client, table).table().unwrap();
-                table.ensure(&dynamo_elector::TableOptions::on_demand()).await.unwrap();
-            }
-        });
-        Self { server, runtime, kind: kind.clone() }
-    }
-
-    pub(super) fn settings(&self, owner: &str, lease: Duration, heartbeat: Duration) -> Settings {
-        Settings {
-            endpoint: self.server.url(),
-            table: "locks".into(),
-            owner: owner.into(),
-            lease,
-            heartbeat,
-            poll: Some(REFRESH),
-            attempt_timeout: None,
-            check_interval: Settings::CHECK_INTERVAL,
-        }
-    }
-
-    fn peer(&self) -> Peer {
-        self.peer_with_heartbeat(PEER_LEASE / 4)
-    }
-
-    fn peer_with_heartbeat(&self, heartbeat: Duration) -> Peer {
-        let mut peer = Peer::start(&self.kind, &self.settings("theirs", PEER_LEASE, heartbeat), &[]);
-        // A JVM's first request can take seconds, which must not count towards the times that the scenarios check.
-        assert_eq!(peer.ask("get unused"), "absent");
-        peer
-    }
-
-    fn text(&self) -> LeaseFormat {
-        if self.kind.writes_millis() { LeaseFormat::Milliseconds } else { LeaseFormat::GoDuration }
-    }
-
-    fn ours(&self) -> LockClient {
-        self.client(self.text(), FencingTokens::LockRecord)
-    }
-
-    fn client(&self, text: LeaseFormat, fencing: FencingTokens) -> LockClient {
-        self.runtime.block_on(ours::client(&self.settings("ours", OUR_LEASE, OUR_LEASE / 4), text, fencing))
-    }
-
-    /// An elector of this crate that leads.
-    fn leader(&self, locks: &LockClient) -> Elector {
-        self.runtime.block_on(async {
-            let elector = Elector::builder(locks, "job").build().unwrap();
-            drop(elector.start(Idle).unwrap());
-            tokio::time::timeout(OUR_LEASE, elector.wait_for_leadership()).await.unwrap().unwrap();
-            elector
-        })
-    }
-
-    fn get(&self, locks: &LockClient) -> LockRecord {
-        self.runtime.block_on(locks.get("job")).unwrap().expect("a record")
-    }
-}
-
-fn is_blue(record: &LockRecord) -> bool {
-    record.attributes().get("team") == Some(&AttributeValue::S("blue".into()))
-}
-
+/// Checks the time since `start`, with an allowance for a busy machine.
 #[track_caller]
-fn assert_within(start: Instant, min: Duration, max: Duration) {
-    let took = start.elapsed();
-    assert!(took + SLACK / 3 >= min && took <= max + SLACK, "{took:?} is not between {min:?} and {max:?}");
+fn assert_elapsed(what: &str, start: Instant, expected: RangeInclusive<Duration>) {
+    let allowed = expected.start().saturating_sub(LATE_START)..=*expected.end() + SLACK;
+    assert_in_range(what, start.elapsed(), allowed);
 }
 
-/// The lock is read, waited for, and acquired after its release. The format of the lease follows the record, not this
-/// client's setting.
-pub(super) fn peer_lock_is_acquired_after_its_release(kind: &Kind) {
-    let world = World::new(kind);
-    let wrong = if kind.writes_millis() { LeaseFormat::GoDuration } else { LeaseFormat::Milliseconds };
-    let locks = world.client(wrong, FencingTokens::LockRecord);
+/// Checks that a waiting client has got the lock within one poll interval after its release.
+#[track_caller]
+fn assert_prompt_acquisition(released_at: Instant) {
+    assert_elapsed("the time from the release to the acquisition", released_at, Duration::ZERO..=POLL);
+}
+
+/// This crate's client waits a quarter longer than a foreign lease, because such a holder keeps no safety margin.
+fn takeover_wait(peer_lease: Duration) -> Duration {
+    peer_lease * 5 / 4
+}
+
+/// This crate's client reads the peer's lock, waits for it, and acquires it after the release. The client keeps the
+/// record's lease format, although its own setting names the other format.
+#[test]
+fn peer_lock_is_acquired_after_its_release() {
+    let world = World::new();
+    let other_format = if world.peer_kind.is_like_java() { LeaseFormat::GoDuration } else { LeaseFormat::Milliseconds };
+    let locks = world.our_client_with_format(other_format, FencingTokens::LockRecord);
     let mut peer = world.peer();
-    assert_eq!(peer.ask(&format!("acquire job 0 {HELLO} team=blue")), "acquired");
+    assert_eq!(peer.ask(ACQUIRE_WITH_DATA), "acquired");
+
     for _ in 0..3 {
-        let record = world.get(&locks);
-        assert_eq!((record.owner(), record.lease(), record.data()), ("theirs", PEER_LEASE, Some(&b"hello"[..])));
-        assert!(is_blue(&record) && !record.is_released(), "{record:?}");
-        assert!(!record.is_expired(), "a live holder's lock never counts as expired");
+        let record = world.record(&locks);
+        assert_eq!(record.owner(), "theirs");
+        assert_eq!(record.lease(), PEER_LEASE);
+        assert_eq!(record.data(), Some(HELLO));
+        assert_eq!(team(&record), Some("blue"));
         assert_eq!(record.fencing_token(), None);
+        assert!(!record.is_released(), "{record:?}");
+        assert!(!record.is_expired(), "a live holder's lock never counts as expired: {record:?}");
         std::thread::sleep(PEER_LEASE / 2);
     }
+
     world.runtime.block_on(async {
-        assert!(locks.try_acquire("job").await.unwrap().is_none());
+        assert_busy(locks.try_acquire("job").await);
         let waiting = tokio::spawn({
             let locks = locks.clone();
             async move { locks.acquire("job").wait_up_to(Duration::from_secs(20)).await }
         });
-        tokio::time::sleep(PEER_LEASE + PEER_LEASE / 2).await;
-        assert!(!waiting.is_finished(), "the peer's heartbeats must be noticed");
-        let released = instant();
-        assert_eq!(peer.ask("release job keep"), "released");
+        sleep(PEER_LEASE * 3 / 2).await;
+        assert!(!waiting.is_finished(), "the waiting client must notice the peer's heartbeats");
+
+        let released_at = instant();
+        assert_eq!(peer.ask(RELEASE), "released");
         let lock = waiting.await.unwrap().unwrap();
-        assert_within(released, Duration::ZERO, REFRESH);
-        assert_eq!(lock.data().as_deref(), Some(&b"hello"[..]));
+        assert_prompt_acquisition(released_at);
+        assert_eq!(lock.data().as_deref(), Some(HELLO));
     });
-    let record = world.get(&locks);
-    assert_eq!(
-        (record.owner(), record.lease_format()),
-        ("ours", world.text()),
-        "the format of the record must be kept"
-    );
-    assert!(is_blue(&record));
+
+    let record = world.record(&locks);
+    assert_eq!(record.owner(), "ours");
+    assert_eq!(record.lease_format(), world.peer_kind.lease_format(), "the format of the record must be kept");
+    assert_eq!(team(&record), Some("blue"));
 }
 
-pub(super) fn peer_acquires_our_lock_after_release(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
+#[test]
+fn peer_acquires_our_lock_after_release() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
     let lock = world.runtime.block_on(async { locks.acquire("job").data("hello").await }).unwrap();
     let mut peer = world.peer();
+
+    // The check leaves out the field `EXPIRED`, because dynamolock reports every foreign lock as expired.
     let record = peer.ask("get job");
-    assert!(record.starts_with("record ours 3000 0 ") && record.ends_with(HELLO), "{record}");
+    assert!(record.starts_with("record ours 3000 0 "), "{record}");
+    assert!(record.ends_with(HELLO_BASE64), "{record}");
     assert_eq!(peer.ask("try job"), "refused");
-    peer.send("acquire job 20000 - -");
-    assert_eq!(peer.line(OUR_LEASE * 2), None, "the peer must notice our heartbeats");
-    let released = instant();
+    peer.send(WAIT_FOR_LOCK);
+    assert_eq!(peer.line_within(OUR_LEASE * 2), None, "the peer must notice our heartbeats");
+
+    let released_at = instant();
     world.runtime.block_on(async { lock.release().await }).unwrap();
-    assert_eq!(peer.answer(), "acquired");
-    assert_within(released, Duration::ZERO, REFRESH);
-    assert_eq!(world.get(&locks).owner(), "theirs");
+
+    assert_eq!(peer.response(), "acquired");
+    assert_prompt_acquisition(released_at);
+    assert_eq!(world.record(&locks).owner(), "theirs");
 }
 
-pub(super) fn dead_peers_lock_is_taken_over(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
+#[test]
+fn dead_peers_lock_is_taken_over() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
     let mut peer = world.peer();
-    assert_eq!(peer.ask(&format!("acquire job 0 {HELLO} team=blue")), "acquired");
+    assert_eq!(peer.ask(ACQUIRE_WITH_DATA), "acquired");
+
     world.runtime.block_on(async {
         let waiting = tokio::spawn(async move { locks.acquire("job").await });
-        tokio::time::sleep(PEER_LEASE).await;
+        sleep(PEER_LEASE).await;
+
         peer.kill();
-        let died = instant();
+        let killed_at = instant();
         let lock = waiting.await.unwrap().unwrap();
-        // The wait is a quarter longer than the peer's lease, because such a client keeps no margin itself. The last
-        // heartbeat is up to one interval old.
-        assert_within(died, PEER_LEASE * 5 / 4 - PEER_LEASE / 4, PEER_LEASE * 5 / 4 + REFRESH);
-        assert_eq!(lock.data().as_deref(), Some(&b"hello"[..]), "the data is kept");
-        assert!(lock.attributes().contains_key("team"));
+
+        // The wait counts from the last heartbeat, which came up to one interval before the kill.
+        let wait = takeover_wait(PEER_LEASE);
+        assert_elapsed("the time from the kill to the takeover", killed_at, wait - PEER_HEARTBEAT..=wait + POLL);
+        assert_eq!(lock.data().as_deref(), Some(HELLO), "the takeover must keep the data");
+        assert!(lock.attributes().contains_key("team"), "{:?}", lock.attributes());
     });
 }
 
 /// R12: tries that do not wait also notice the expiry.
-pub(super) fn repeated_tries_take_over_dead_peers_lock(kind: &Kind) {
-    try_takes_over(kind, PEER_LEASE, Duration::from_millis(500));
+#[test]
+fn repeated_tries_take_over_dead_peers_lock() {
+    let try_interval = Duration::from_millis(500);
+    check_that_tries_take_over(PEER_LEASE, try_interval);
 }
 
-pub(super) fn try_takes_over(kind: &Kind, lease: Duration, every: Duration) {
-    let world = World::new(kind);
-    let locks = world.ours();
-    let mut peer = Peer::start(kind, &world.settings("theirs", lease, lease / 4), &[]);
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
+#[test]
+fn tries_take_over_lock_with_long_lease() {
+    let lease_in_dynamolocks_readme = Duration::from_secs(20);
+    let try_interval = Duration::from_secs(1);
+    check_that_tries_take_over(lease_in_dynamolocks_readme, try_interval);
+}
+
+fn check_that_tries_take_over(peer_lease: Duration, try_interval: Duration) {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
+    let mut peer = world.cold_peer(peer_lease, peer_lease / 4);
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+
     world.runtime.block_on(async {
-        assert!(locks.try_acquire("job").await.unwrap().is_none());
-        // Waits for a heartbeat. The peer is killed right after it, so it is the last one.
-        let version = |record: Option<LockRecord>| record.expect("a record").version().to_owned();
-        let first = version(locks.get("job").await.unwrap());
-        let last_heartbeat = loop {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            if version(locks.get("job").await.unwrap()) != first {
-                break instant();
-            }
-        };
+        assert_busy(locks.try_acquire("job").await);
+        wait_for_heartbeat(&locks).await;
+        let last_heartbeat_at = instant();
         peer.kill();
+
         while locks.try_acquire("job").await.unwrap().is_none() {
-            assert!(last_heartbeat.elapsed() < lease * 3, "the lock must be taken over");
-            tokio::time::sleep(every).await;
+            assert_in_range("the time without a takeover", last_heartbeat_at.elapsed(), ..peer_lease * 3);
+            sleep(try_interval).await;
         }
-        assert_within(last_heartbeat, lease * 5 / 4, lease * 5 / 4 + every);
+
+        let wait = takeover_wait(peer_lease);
+        assert_elapsed(
+            "the time from the last heartbeat to the takeover",
+            last_heartbeat_at,
+            wait..=wait + try_interval,
+        );
     });
 }
 
-/// Whether the peer's own try ever takes over a dead lock if it is called repeatedly.
-pub(super) fn own_try_takes_over(kind: &Kind) -> bool {
-    let world = World::new(kind);
-    let (mut dead, mut peer) = (world.peer(), world.peer());
-    assert_eq!(dead.ask("acquire job 0 - -"), "acquired");
-    dead.kill();
-    let died = instant();
-    while died.elapsed() < PEER_LEASE * 4 {
-        if peer.ask("try job") == "acquired" {
-            println!("{} took it over {:?} after its holder died", peer.name, died.elapsed());
-            return true;
+async fn wait_for_heartbeat(locks: &LockClient) {
+    let first = locks.get("job").await.unwrap().unwrap();
+    loop {
+        sleep(Duration::from_millis(20)).await;
+        let latest = locks.get("job").await.unwrap().unwrap();
+        if latest.version() != first.version() {
+            return;
+        }
+    }
+}
+
+/// Repeated tries of the Java client take over a dead lock. The tries of dynamolock never do, because dynamolock keeps
+/// no observations between calls.
+#[test]
+fn own_try_takes_over_only_in_java() {
+    let world = World::new();
+    let mut holder = world.peer();
+    let mut peer = world.peer();
+    assert_eq!(holder.ask(ACQUIRE), "acquired");
+
+    holder.kill();
+    let killed_at = instant();
+    let mut has_taken_over = false;
+    while killed_at.elapsed() < PEER_LEASE * 4 {
+        has_taken_over = peer.ask("try job") == "acquired";
+        if has_taken_over {
+            println!("{} took the lock over {:?} after its holder died", peer.name, killed_at.elapsed());
+            break;
         }
         std::thread::sleep(PEER_LEASE / 4);
     }
-    false
+
+    assert_eq!(has_taken_over, world.peer_kind.is_like_java());
 }
 
-pub(super) fn peer_takes_over_our_dead_lock(kind: &Kind) {
-    let world = World::new(kind);
-    let text = if kind.writes_millis() { "java" } else { "go" };
-    let mut ours = Peer::start(&Kind::Ours, &world.settings("ours", OUR_LEASE, OUR_LEASE / 4), &[("PEER_TEXT", text)]);
-    assert_eq!(ours.ask(&format!("acquire job 0 {HELLO} team=blue")), "acquired");
+#[test]
+fn peer_takes_over_our_dead_lock() {
+    let world = World::new();
+    let mut ours = world.our_process("ours", FencingTokens::LockRecord);
+    assert_eq!(ours.ask(ACQUIRE_WITH_DATA), "acquired");
     let mut peer = world.peer();
-    peer.send("acquire job 20000 - -");
-    assert_eq!(peer.line(OUR_LEASE), None);
+    peer.send(WAIT_FOR_LOCK);
+    assert_eq!(peer.line_within(OUR_LEASE), None, "the peer must wait while the holder lives");
+
     ours.kill();
-    let died = instant();
-    assert_eq!(peer.answer(), "acquired");
-    assert_within(died, OUR_LEASE - OUR_LEASE / 4, OUR_LEASE + REFRESH * 2);
-    let record = world.get(&world.ours());
-    assert_eq!((record.owner(), record.data()), ("theirs", Some(&b"hello"[..])), "the data is kept");
-    assert_eq!(is_blue(&record), kind.keeps_attributes());
+    let killed_at = instant();
+
+    assert_eq!(peer.response(), "acquired");
+    assert_elapsed(
+        "the time from the kill to the takeover",
+        killed_at,
+        OUR_LEASE - OUR_HEARTBEAT..=OUR_LEASE + POLL * 2,
+    );
+    let record = world.record(&world.our_client(FencingTokens::LockRecord));
+    assert_eq!(record.owner(), "theirs");
+    assert_eq!(record.data(), Some(HELLO), "the takeover must keep the data");
+    let expected_team = if world.peer_kind.keeps_attributes() { Some("blue") } else { None };
+    assert_eq!(team(&record), expected_team);
 }
 
-/// These clients can release a lock by deleting its record. The Java client does so by default.
-pub(super) fn record_deleted_by_peer_is_free_immediately(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
+/// The peers can release a lock by deleting its record. The Java client does so by default.
+#[test]
+fn record_deleted_by_peer_is_free_immediately() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
     let mut peer = world.peer();
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+
     world.runtime.block_on(async {
         let waiting = tokio::spawn(async move { locks.acquire("job").await });
-        tokio::time::sleep(PEER_LEASE / 2).await;
+        sleep(PEER_LEASE / 2).await;
+
         assert_eq!(peer.ask("release job delete"), "released");
-        let released = instant();
-        assert!(waiting.await.unwrap().unwrap().is_valid());
-        assert_within(released, Duration::ZERO, REFRESH);
+        let released_at = instant();
+
+        assert_valid(&waiting.await.unwrap().unwrap());
+        assert_prompt_acquisition(released_at);
     });
 }
 
-struct Idle;
+struct IdleService;
 
-impl Service for Idle {
+impl Service for IdleService {
     async fn on_elected(&mut self, _: Leadership) -> WorkResult {
         Ok(())
     }
 }
 
-/// An election whose lock another client also wants. The peer ignores the leader's announcement, and its own record
-/// must not contain one for this crate's followers.
-pub(super) fn announced_handoff_does_not_affect_peer(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.client(world.text(), FencingTokens::FenceRecord);
+/// Starts an elector of this crate for the lock `job`, and waits until the elector leads.
+async fn start_leader(locks: &LockClient) -> Elector {
+    let elector = Elector::builder(locks, "job").build().unwrap();
+    drop(elector.start(IdleService).unwrap());
+    wait_until_leading(&elector).await;
+    elector
+}
+
+async fn wait_until_leading(elector: &Elector) {
+    let elected = timeout(OUR_LEASE, elector.wait_for_leadership()).await;
+    elected.expect("the elector must lead within one lease").unwrap();
+}
+
+/// The peer waits for the lock of an election whose leader hands off. The peer must ignore the leader's announcement.
+/// The peer's own record must then contain no announcement, which would mislead this crate's followers.
+#[test]
+fn announced_handoff_does_not_affect_peer() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::FenceRecord);
     let mut peer = world.peer();
-    let elector = world.leader(&locks);
-    peer.send("acquire job 20000 - -");
-    assert_eq!(peer.line(OUR_LEASE), None, "the peer must notice our heartbeats");
-    let handed_off = world.runtime.spawn({
+    let elector = world.runtime.block_on(start_leader(&locks));
+    peer.send(WAIT_FOR_LOCK);
+    assert_eq!(peer.line_within(OUR_LEASE), None, "the peer must notice our heartbeats");
+
+    let handoff = world.runtime.spawn({
         let elector = elector.clone();
         async move { elector.hand_off().await }
     });
-    let announced = instant();
-    while world.get(&locks).ending().is_none() {
-        assert!(announced.elapsed() < SLACK, "the end is not announced");
+    let requested_at = instant();
+    while world.record(&locks).ending().is_none() {
+        assert_in_range("the time without an announcement", requested_at.elapsed(), ..SLACK);
         std::thread::sleep(Duration::from_millis(5));
     }
     while elector.status().latest().is_leader() {
-        assert_eq!(peer.line(Duration::from_millis(5)), None, "the peer must ignore the announcement");
+        assert_eq!(peer.line_within(Duration::from_millis(5)), None, "the peer must ignore the announcement");
     }
-    assert!(announced.elapsed() > REFRESH);
-    let released = instant();
-    assert_eq!(peer.answer(), "acquired");
-    assert_within(released, Duration::ZERO, REFRESH);
-    assert!(world.runtime.block_on(handed_off).is_ok());
+    let notice = requested_at.elapsed();
+    assert!(notice > POLL, "the announcement lasted {notice:?}, so the peer may not have read it");
+
+    let released_at = instant();
+    assert_eq!(peer.response(), "acquired");
+    assert_prompt_acquisition(released_at);
+    world.runtime.block_on(handoff).unwrap();
 
     for _ in 0..3 {
-        let record = world.get(&locks);
-        assert_eq!(
-            (record.owner(), record.ending(), record.heartbeat()),
-            ("theirs", None, None),
-            "the peer's record has no announcement"
-        );
+        let record = world.record(&locks);
+        assert_eq!(record.owner(), "theirs");
+        assert_eq!(record.ending(), None);
+        assert_eq!(record.heartbeat(), None);
         std::thread::sleep(PEER_LEASE / 2);
     }
-    assert!(!elector.status().latest().is_leader());
-    assert_eq!(peer.ask("release job keep"), "released");
-    world.runtime.block_on(async {
-        tokio::time::timeout(OUR_LEASE, elector.wait_for_leadership()).await.unwrap().unwrap();
-        elector.shutdown().await;
-    });
+    assert_does_not_lead(&elector);
+
+    assert_eq!(peer.ask(RELEASE), "released");
+    world.runtime.block_on(wait_until_leading(&elector));
+    world.runtime.block_on(elector.shutdown());
 }
 
-pub(super) fn peer_notices_takeover(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
-    let mut without_heartbeats = world.peer_with_heartbeat(Duration::ZERO);
-    assert_eq!(without_heartbeats.ask("acquire job 0 - -"), "acquired");
-    let lock = world.runtime.block_on(async { locks.acquire("job").await }).unwrap();
-    assert_eq!(
-        without_heartbeats.ask("believes job"),
-        "no",
-        "the takeover must wait until the peer's lock has expired"
-    );
-    // The client may refuse by itself, or after a request to the table.
-    let late = without_heartbeats.ask("beat job -");
-    assert!(late == "lost" || late.starts_with("error"), "{late}");
-    assert_eq!(without_heartbeats.ask("release job keep"), "lost");
-    std::thread::sleep(OUR_LEASE);
-    assert!(lock.is_valid(), "the peer must not affect the new holder");
-}
-
-pub(super) fn operator_can_force_release_peers_lock(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
-    let mut peer = world.peer_with_heartbeat(Duration::ZERO);
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
-    assert_eq!(peer.ask("beat job -"), "ok");
-    world.runtime.block_on(async {
-        let record = locks.force_release("job").await.unwrap().expect("a record");
-        assert!(record.is_released() && record.owner() == "theirs", "{record:?}");
-        assert_eq!(peer.ask("beat job -"), "lost", "the peer's next heartbeat must be refused");
-        assert!(locks.try_acquire("job").await.unwrap().is_some(), "the lock is free at once");
-    });
-}
-
-pub(super) fn data_and_attributes_survive_in_both_directions(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.ours();
-    let mut peer = world.peer();
-    assert_eq!(peer.ask(&format!("acquire job 0 {HELLO} team=blue")), "acquired");
-    assert_eq!(peer.ask("release job keep"), "released");
-    world.runtime.block_on(async {
-        let region = AttributeValue::S("eu".into());
-        let lock = locks.acquire("job").attribute("region", region).await.unwrap();
-        assert_eq!(lock.data().as_deref(), Some(&b"hello"[..]));
-        lock.release().await.unwrap();
-    });
-    let record = world.get(&locks);
-    assert!(is_blue(&record) && record.attributes().len() == 2, "{:?}", record.attributes());
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
-    assert_eq!(peer.ask("beat job d29ybGQ="), "ok");
-    let record = world.get(&locks);
-    assert_eq!(record.data(), Some(&b"world"[..]));
-    let kept = if kind.keeps_attributes() { 2 } else { 0 };
-    assert_eq!(record.attributes().len(), kept, "{:?}", record.attributes());
-    assert_eq!(peer.ask("beat job delete"), "ok");
-    assert_eq!(peer.ask("release job keep"), "released");
-    let lock = world.runtime.block_on(async { locks.acquire("job").await }).unwrap();
-    assert_eq!((lock.data(), lock.attributes().len()), (None, kept));
-}
-
-/// Each of this crate's terms uses a new client without observations.
-pub(super) fn tokens_increase_across_peers_terms(kind: &Kind) {
-    let world = World::new(kind);
-    let mut peer = world.peer();
-    let term = |fencing| {
-        let locks = world.client(world.text(), fencing);
-        world.runtime.block_on(async {
-            let lock = locks.acquire("job").await.unwrap();
-            let token = lock.fencing_token();
-            lock.release().await.unwrap();
-            token
-        })
-    };
-    let mut last = 0;
-    let mut assert_increases = |token: u64| {
-        assert!(token > last, "{token} after {last}");
-        last = token;
-    };
-    for _ in 0..2 {
-        assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
-        assert_eq!(peer.ask("beat job -"), "ok");
-        assert_eq!(peer.ask("release job keep"), "released");
-        assert_increases(term(FencingTokens::FenceRecord).unwrap());
-    }
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
-    assert_eq!(peer.ask("release job delete"), "released");
-    assert_increases(term(FencingTokens::FenceRecord).unwrap());
-
-    // The peer reads the record. After three terms of this crate it writes back the attributes that it has read.
-    let locks = world.client(world.text(), FencingTokens::FenceRecord);
-    world.runtime.block_on(async {
-        let mut lock = locks.acquire("job").await.unwrap();
-        peer.send("acquire job 20000 - -");
-        tokio::time::sleep(REFRESH * 5).await;
-        for _ in 0..2 {
-            assert_increases(lock.fencing_token().unwrap());
-            lock.release().await.unwrap();
-            match locks.try_acquire("job").await.unwrap() {
-                Some(next) => lock = next,
-                None => return,
-            }
-            tokio::time::sleep(REFRESH * 5).await;
-        }
-        assert_increases(lock.fencing_token().unwrap());
-        lock.release().await.unwrap();
-    });
-    assert_eq!(peer.answer(), "acquired");
-    assert_eq!(peer.ask("release job keep"), "released");
-    assert_increases(term(FencingTokens::FenceRecord).unwrap());
-
-    assert_eq!(peer.ask("acquire job 0 - -"), "acquired");
-    assert_eq!(peer.ask("release job keep"), "released");
-    assert_eq!(
-        term(FencingTokens::LockRecord).unwrap_err().kind(),
-        ErrorKind::FencingUnavailable,
-        "an old token must not be used again"
-    );
-    let listed = world.runtime.block_on(async {
-        use futures::TryStreamExt;
-        world.client_of_listing().await.list().try_collect::<Vec<_>>().await.unwrap()
-    });
-    let keys: Vec<&Key> = listed.iter().map(LockRecord::key).collect();
-    assert_eq!(keys, [&Key::from("job")], "fence records are not listed as locks");
-}
-
-impl World {
-    async fn client_of_listing(&self) -> LockClient {
-        ours::client(&self.settings("ours", OUR_LEASE, OUR_LEASE / 4), self.text(), FencingTokens::LockRecord).await
-    }
-}
-
-/// The peer ignores what operators write into the record, and its lock stays intact.
-pub(super) fn instructions_do_not_affect_peer(kind: &Kind) {
-    let world = World::new(kind);
-    let locks = world.client(world.text(), FencingTokens::FenceRecord);
+/// An operator writes instructions into the record. The peer ignores the instructions, and its lock stays intact.
+#[test]
+fn instructions_do_not_affect_peer() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::FenceRecord);
     let mut peer = world.peer();
     let operator = locks.operator("alice").wait(OUR_LEASE);
-    let elector = world.leader(&locks);
-    peer.send("acquire job 20000 - -");
-    assert_eq!(peer.line(REFRESH), None, "we lead");
-    match world.runtime.block_on(operator.hand_off("job")).unwrap() {
-        Handoff::Done(record) => assert_eq!((record.owner(), peer.answer().as_str()), ("theirs", "acquired")),
-        other => panic!("{other:?}"),
-    }
-    let refused = world.runtime.block_on(operator.hand_off("job")).unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Refused, "it hears nothing: {refused}");
+    let elector = world.runtime.block_on(start_leader(&locks));
+    peer.send(WAIT_FOR_LOCK);
+    assert_eq!(peer.line_within(POLL), None, "the peer must wait while the elector leads");
+
+    let handoff = world.runtime.block_on(operator.hand_off("job")).unwrap();
+    let Handoff::Done(record) = handoff else { panic!("the leader must hand off to the peer: {handoff:?}") };
+    assert_eq!(record.owner(), "theirs");
+    assert_eq!(peer.response(), "acquired");
+
+    let error = world.runtime.block_on(operator.hand_off("job")).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Refused, "the peer reads no instructions, so it can't hand off: {error}");
+
     let paused = world.runtime.block_on(operator.pause("job")).unwrap();
-    assert!(paused.pause().is_some() && paused.owner() == "theirs", "{paused:?}");
+    assert!(paused.pause().is_some(), "{paused:?}");
+    assert_eq!(paused.owner(), "theirs");
+
+    // The peer's heartbeats continue during the pause.
     std::thread::sleep(PEER_LEASE * 2);
-    let held = world.get(&locks);
-    assert!(held.owner() == "theirs" && !held.is_released(), "its heartbeats go on: {held:?}");
+    let record = world.record(&locks);
+    assert_eq!(record.owner(), "theirs");
+    assert!(!record.is_released(), "{record:?}");
     assert_eq!(peer.ask("believes job"), "yes");
 
-    assert_eq!(peer.ask("release job keep"), "released");
+    // The pause outlasts the peer's release.
+    assert_eq!(peer.ask(RELEASE), "released");
     std::thread::sleep(OUR_LEASE);
-    assert!(!elector.status().latest().is_leader(), "the pause has outlasted the release");
+    assert_does_not_lead(&elector);
+
+    world.runtime.block_on(operator.resume("job")).unwrap();
+    world.runtime.block_on(wait_until_leading(&elector));
+    world.runtime.block_on(elector.shutdown());
+}
+
+#[test]
+fn peer_notices_takeover() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
+    let mut peer = world.peer_without_heartbeats();
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+
+    let lock = world.runtime.block_on(async { locks.acquire("job").await }).unwrap();
+
+    assert_eq!(peer.ask("believes job"), "no", "the takeover must wait until the peer's lock has expired");
+    // The peer may refuse the late heartbeat by itself, or after a request to the table.
+    let late_heartbeat = peer.ask("beat job -");
+    assert!(late_heartbeat == "lost" || late_heartbeat.starts_with("error"), "{late_heartbeat}");
+    assert_eq!(peer.ask(RELEASE), "lost");
+
+    // The peer's late requests have not affected the new holder.
+    std::thread::sleep(OUR_LEASE);
+    assert_valid(&lock);
+}
+
+#[test]
+fn operator_can_force_release_peers_lock() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
+    let mut peer = world.peer_without_heartbeats();
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+    assert_eq!(peer.ask("beat job -"), "ok");
+
     world.runtime.block_on(async {
-        operator.resume("job").await.unwrap();
-        tokio::time::timeout(OUR_LEASE, elector.wait_for_leadership()).await.unwrap().unwrap();
-        elector.shutdown().await;
+        let record = locks.force_release("job").await.unwrap().expect("`force_release` found no lease");
+
+        assert!(record.is_released(), "{record:?}");
+        assert_eq!(record.owner(), "theirs");
+        assert_eq!(peer.ask("beat job -"), "lost", "the peer's next heartbeat must be refused");
+        assert_acquired(locks.try_acquire("job").await);
     });
+}
+
+#[test]
+fn data_and_attributes_survive_in_both_directions() {
+    let world = World::new();
+    let locks = world.our_client(FencingTokens::LockRecord);
+    let mut peer = world.peer();
+    assert_eq!(peer.ask(ACQUIRE_WITH_DATA), "acquired");
+    assert_eq!(peer.ask(RELEASE), "released");
+
+    // This crate's client keeps the peer's data and attribute, and adds a second attribute.
+    world.runtime.block_on(async {
+        let lock = locks.acquire("job").attribute("region", AttributeValue::S("eu".into())).await.unwrap();
+        assert_eq!(lock.data().as_deref(), Some(HELLO));
+        lock.release().await.unwrap();
+    });
+    let record = world.record(&locks);
+    assert_eq!(team(&record), Some("blue"));
+    assert_eq!(record.attributes().len(), 2, "{:?}", record.attributes());
+
+    // The peer replaces the data.
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+    assert_eq!(peer.ask(&format!("beat job {WORLD_BASE64}")), "ok");
+    let record = world.record(&locks);
+    assert_eq!(record.data(), Some(&b"world"[..]));
+    let kept_attributes = if world.peer_kind.keeps_attributes() { 2 } else { 0 };
+    assert_eq!(record.attributes().len(), kept_attributes, "{:?}", record.attributes());
+
+    // The peer deletes the data.
+    assert_eq!(peer.ask("beat job delete"), "ok");
+    assert_eq!(peer.ask(RELEASE), "released");
+    let lock = world.runtime.block_on(async { locks.acquire("job").await }).unwrap();
+    assert_eq!(lock.data(), None);
+    assert_eq!(lock.attributes().len(), kept_attributes, "{:?}", lock.attributes());
+}
+
+/// Acquires and releases the lock with a new client, which has observed no earlier term. Returns the fencing token.
+fn term_of_new_client(world: &World, fencing_tokens: FencingTokens) -> Result<u64, Error> {
+    let locks = world.our_client(fencing_tokens);
+    world.runtime.block_on(async {
+        let lock = locks.acquire("job").await.unwrap();
+        let fencing_token = lock.fencing_token();
+        lock.release().await.unwrap();
+        fencing_token
+    })
+}
+
+/// Holds the lock for up to three terms while the peer waits for it, and returns the fencing tokens of these terms.
+/// When the peer gets the lock, it writes back the attributes that it has read during the first term.
+async fn terms_while_peer_waits(locks: &LockClient, peer: &mut Peer) -> Vec<u64> {
+    let hold_and_release = async |lock: Lock| {
+        sleep(POLL * 5).await;
+        let fencing_token = lock.fencing_token().unwrap();
+        lock.release().await.unwrap();
+        fencing_token
+    };
+
+    let first_lock = locks.acquire("job").await.unwrap();
+    peer.send(WAIT_FOR_LOCK);
+    let mut fencing_tokens = vec![hold_and_release(first_lock).await];
+
+    for _ in 0..2 {
+        // The peer may win the lock after any release.
+        let Some(lock) = locks.try_acquire("job").await.unwrap() else { break };
+        fencing_tokens.push(hold_and_release(lock).await);
+    }
+    fencing_tokens
+}
+
+/// With a fence record, fencing tokens increase whatever the peer does to the lock's record.
+#[test]
+fn tokens_increase_across_peers_terms() {
+    let world = World::new();
+    let mut peer = world.peer();
+    let mut fencing_tokens = Vec::new();
+
+    // The peer overwrites the record.
+    for _ in 0..2 {
+        assert_eq!(peer.ask(ACQUIRE), "acquired");
+        assert_eq!(peer.ask("beat job -"), "ok");
+        assert_eq!(peer.ask(RELEASE), "released");
+        fencing_tokens.push(term_of_new_client(&world, FencingTokens::FenceRecord).unwrap());
+    }
+
+    // The peer deletes the record.
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+    assert_eq!(peer.ask("release job delete"), "released");
+    fencing_tokens.push(term_of_new_client(&world, FencingTokens::FenceRecord).unwrap());
+
+    // The peer restores old attributes.
+    let locks = world.our_client(FencingTokens::FenceRecord);
+    fencing_tokens.extend(world.runtime.block_on(terms_while_peer_waits(&locks, &mut peer)));
+    assert_eq!(peer.response(), "acquired");
+    assert_eq!(peer.ask(RELEASE), "released");
+    fencing_tokens.push(term_of_new_client(&world, FencingTokens::FenceRecord).unwrap());
+
+    assert_in_range("the first fencing token", fencing_tokens[0], 1..);
+    assert!(fencing_tokens.is_sorted_by(|earlier, later| earlier < later), "{fencing_tokens:?}");
+
+    // Without a fence record, a client that follows the peer gets no fencing token rather than an old one.
+    assert_eq!(peer.ask(ACQUIRE), "acquired");
+    assert_eq!(peer.ask(RELEASE), "released");
+    let error = term_of_new_client(&world, FencingTokens::LockRecord).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::FencingUnavailable, "{error}");
+
+    let lister = world.our_client(FencingTokens::LockRecord);
+    let listed: Vec<LockRecord> = world.runtime.block_on(async { lister.list().try_collect().await }).unwrap();
+    let keys: Vec<&Key> = listed.iter().map(LockRecord::key).collect();
+    assert_eq!(keys, [&Key::from("job")], "fence records must not be listed as locks");
 }
