@@ -1,74 +1,98 @@
-//! Metrics and traces of a keeper and a telemetry thread in real time, and a real recorder.
+//! Metrics and traces of a keeper and a telemetry thread in real time, with a real Prometheus recorder.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, assert_valid};
 use dynamo_elector_rig::cli::wait_until;
 use dynamo_elector_rig::sdk;
 use dynamo_elector_rig::server::Server;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use tokio::runtime::Runtime;
 use tracing::field::{Field, Visit};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-/// The buckets that `docs/guide.md` recommends.
-fn seconds() -> Vec<f64> {
-    let document = include_str!("../../docs/guide.md");
-    let bounds = document.split("const SECONDS: &[f64] = &[").nth(1).unwrap().split("];").next().unwrap();
-    bounds
-        .split(',')
-        .map(str::trim)
-        .filter(|bound| !bound.is_empty())
-        .map(|bound| bound.replace('_', "").parse().unwrap())
-        .collect()
+use crate::support::embedded_client;
+
+/// The bounds of the histogram buckets that `docs/guide.md` recommends, in seconds.
+fn recommended_buckets() -> Vec<f64> {
+    let guide = include_str!("../../docs/guide.md");
+    let (_, rest) = guide.split_once("const SECONDS: &[f64] = &[").unwrap();
+    let (list, _) = rest.split_once("];").unwrap();
+
+    let bounds = list.split(',').map(str::trim).filter(|bound| !bound.is_empty());
+    bounds.map(|bound| bound.replace('_', "").parse().unwrap()).collect()
 }
 
-/// The telemetry thread does not see a thread-local recorder. So there is one for the process, and each test names its
-/// own elections.
+/// The telemetry thread does not see a thread-local recorder. So all tests share the recorder of the process, and each
+/// test gives its elections names of their own.
 fn global_recorder() -> &'static PrometheusHandle {
     static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
     HANDLE.get_or_init(|| {
-        let builder = PrometheusBuilder::new();
-        let builder = builder.set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &seconds()).unwrap();
+        let histograms = Matcher::Suffix("_seconds".into());
+        let builder = PrometheusBuilder::new().set_buckets_for_metric(histograms, &recommended_buckets()).unwrap();
         builder.install_recorder().unwrap()
     })
 }
 
-/// Everything that the crate's own threads trace, at every level and from every target, the SDK included.
-#[derive(Clone, Default)]
-struct OwnThreads(Arc<Mutex<Vec<String>>>);
+/// The current value of a series, which is a metric's name with its labels.
+fn scrape(series: &str) -> Option<f64> {
+    let text = global_recorder().render();
+    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
 
-impl OwnThreads {
-    /// Installed for the whole process. A subscriber of the test's thread would not receive the keeper's events.
-    fn record() -> Self {
-        let own = Self::default();
-        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(own.clone())).unwrap();
-        own
+#[track_caller]
+fn wait_for_value(series: &str, expected: f64) {
+    for _ in 0..3_000 {
+        if scrape(series) == Some(expected) {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    panic!("{series} is {:?}, not {expected}", scrape(series));
+}
+
+fn is_library_thread() -> bool {
+    std::thread::current().name().is_some_and(|name| name.starts_with("dynamo-elector"))
+}
+
+/// Records every field that the library's own threads trace, at every level and from every target, the SDK included.
+#[derive(Clone, Default)]
+struct LibraryTrace(Arc<Mutex<Vec<String>>>);
+
+impl LibraryTrace {
+    /// Installs a subscriber for the whole process. A subscriber of the test's thread would miss the keeper's events.
+    fn install() -> Self {
+        let trace = Self::default();
+        tracing::subscriber::set_global_default(tracing_subscriber::registry().with(trace.clone())).unwrap();
+        trace
     }
 
-    fn is_own() -> bool {
-        std::thread::current().name().is_some_and(|name| name.starts_with("dynamo-elector"))
+    fn text(&self) -> String {
+        self.0.lock().unwrap().join("\n")
     }
 }
 
-impl Visit for OwnThreads {
+impl Visit for LibraryTrace {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.lock().unwrap().push(format!("{}={value:?}", field.name()));
     }
 }
 
-impl<S: tracing::Subscriber> Layer<S> for OwnThreads {
+impl<S: tracing::Subscriber> Layer<S> for LibraryTrace {
     fn on_new_span(&self, span: &tracing::span::Attributes<'_>, _: &tracing::span::Id, _: Context<'_, S>) {
-        if Self::is_own() {
+        if is_library_thread() {
             span.record(&mut self.clone());
         }
     }
 
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        if Self::is_own() {
+        if is_library_thread() {
             event.record(&mut self.clone());
         }
     }
@@ -78,109 +102,104 @@ impl<S: tracing::Subscriber> Layer<S> for OwnThreads {
 /// content of records. The keeper thread traces nothing, because the SDK would trace whole requests there.
 #[test]
 fn credentials_and_data_never_appear_in_telemetry() {
-    let (traced, metrics, server) = (OwnThreads::record(), global_recorder(), Server::start());
+    let trace = LibraryTrace::install();
+    let recorder = global_recorder();
+    let server = Server::start();
     let credentials = Credentials::new("secret-id", "secret-key", Some("secret-session".into()), None, "test");
     let client = aws_sdk_dynamodb::Client::from_conf(sdk::config(&server.url(), credentials).build());
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
+
+    Runtime::new().unwrap().block_on(async {
         let builder = LockClient::builder(&client, "locks").owner("traced-node").create_table();
         let locks = builder.timing(Timing::aggressive()).build().await.unwrap();
         let elector = Elector::builder(&locks, "traced").advertise("secret-address").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
         leadership.advertise("secret-data").unwrap();
-        let lock = locks
-            .acquire("job")
-            .data("secret-data")
-            .attribute("note", AttributeValue::S("secret-note".into()))
-            .await
-            .unwrap();
+        let note = AttributeValue::S("secret-note".into());
+        let lock = locks.acquire("job").data("secret-data").attribute("note", note).await.unwrap();
         lock.release().await.unwrap();
+
+        // An outage adds the events of failed requests.
         server.hang();
         leadership.cancelled().await;
         drop(leadership);
         elector.shutdown().await;
         locks.shutdown().await;
     });
-    let trace_text = || traced.0.lock().unwrap().join("\n");
+
     for expected in ["traced-node", "reason=deadline", "the store fails; retrying"] {
-        wait_until(expected, || trace_text().contains(expected));
+        wait_until(expected, || trace.text().contains(expected));
     }
-    let ended = r#"leader_election_terms_ended_total{name="traced",reason="deadline",table="locks"} 1"#;
-    wait_until(ended, || metrics.render().contains(ended));
-    for (what, text) in [("traced", trace_text()), ("scraped", metrics.render())] {
-        assert!(!text.contains("secret"), "{what}: {text}");
-    }
+    wait_for_value(r#"leader_election_terms_ended_total{name="traced",reason="deadline",table="locks"}"#, 1.0);
+    assert_lacks(trace.text(), "secret");
+    assert_lacks(recorder.render(), "secret");
 }
 
 /// The telemetry thread's metrics reach the recorder of the process and agree with the events.
 #[test]
 fn term_metrics_are_scraped_in_real_time() {
-    let metrics = global_recorder();
-    let line = |series: &str| {
-        let text = metrics.render();
-        text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse::<f64>().ok())
-    };
-    let eventually = |series: &str, value: f64| {
-        for _ in 0..3_000 {
-            if line(series) == Some(value) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        panic!("{series} is {:?}, not {value}", line(series));
-    };
+    const RELEASES: &str = r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#;
+    const IS_LEADER: &str = r#"leader_election_master_status{name="in-real-time",table="locks"}"#;
+    const MARGIN_COUNT: &str = r#"leader_election_renewal_margin_seconds_count{name="in-real-time",table="locks"}"#;
+    const MARGIN_SUM: &str = r#"leader_election_renewal_margin_seconds_sum{name="in-real-time",table="locks"}"#;
+    // The recorder must be installed before the client records its first metric.
+    global_recorder();
     let engine = Embedded::in_memory().unwrap();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let runtime = Runtime::new().unwrap();
+
     runtime.block_on(async {
-        let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
+        let locks = embedded_client(&engine).await;
         let elector = Elector::builder(&locks, "in-real-time").build().unwrap();
-        eventually(r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#, 0.0);
+        wait_for_value(RELEASES, 0.0);
+
         let leadership = elector.campaign().await.unwrap();
-        eventually(r#"leader_election_master_status{name="in-real-time",table="locks"}"#, 1.0);
-        let heartbeats = r#"leader_election_renewal_margin_seconds_count{name="in-real-time",table="locks"}"#;
-        wait_until("two heartbeats", || line(heartbeats) >= Some(2.0));
+        wait_for_value(IS_LEADER, 1.0);
+        wait_until("two heartbeats", || scrape(MARGIN_COUNT) >= Some(2.0));
         leadership.resign().await;
     });
-    eventually(r#"leader_election_master_status{name="in-real-time",table="locks"}"#, 0.0);
-    eventually(r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#, 1.0);
-    let margins = line(r#"leader_election_renewal_margin_seconds_sum{name="in-real-time",table="locks"}"#).unwrap();
-    let count = line(r#"leader_election_renewal_margin_seconds_count{name="in-real-time",table="locks"}"#).unwrap();
+
+    wait_for_value(IS_LEADER, 0.0);
+    wait_for_value(RELEASES, 1.0);
+    // A margin is the validity that was left at a renewal, so it is clearly less than the whole validity.
     let timing = Timing::aggressive();
-    let max_margin = (timing.validity() - timing.heartbeat() / 3).as_secs_f64();
-    assert!(margins / count <= max_margin, "the margin is the validity that was left: {margins} / {count}");
+    let max_margin = timing.validity() - timing.heartbeat() / 3;
+    let mean_margin = scrape(MARGIN_SUM).unwrap() / scrape(MARGIN_COUNT).unwrap();
+    assert_in_range("the mean margin in seconds", mean_margin, ..=max_margin.as_secs_f64());
 }
 
-/// Blocks each event while the flag is set.
-struct BlockingLayer(Arc<std::sync::atomic::AtomicBool>);
+/// Blocks each event of the library's threads while `is_blocking` is set.
+struct BlockingLayer {
+    is_blocking: Arc<AtomicBool>,
+}
 
 impl<S: tracing::Subscriber> Layer<S> for BlockingLayer {
     fn on_event(&self, _: &tracing::Event<'_>, _: Context<'_, S>) {
-        while OwnThreads::is_own() && self.0.load(std::sync::atomic::Ordering::SeqCst) {
+        while is_library_thread() && self.is_blocking.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 }
 
-/// The keeper does not wait for a blocking subscriber. The leadership continues, and health reports that nothing is
+/// The keeper does not wait for a blocking subscriber. The leadership continues, and the health reports that nothing is
 /// recorded.
-#[test]
-fn blocking_subscriber_is_reported_only_in_health() {
-    use std::sync::atomic::{AtomicBool, Ordering};
-    let blocked = Arc::new(AtomicBool::new(true));
-    let subscriber = tracing_subscriber::registry().with(BlockingLayer(Arc::clone(&blocked)));
-    let _traced = tracing::subscriber::set_default(subscriber);
+#[tokio::test]
+async fn blocking_subscriber_is_reported_only_in_health() {
+    let is_blocking = Arc::new(AtomicBool::new(true));
+    let layer = BlockingLayer { is_blocking: Arc::clone(&is_blocking) };
+    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry().with(layer));
     let engine = Embedded::in_memory().unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-        let elector = Elector::builder(&locks, "blocked").build().unwrap();
-        let leadership = elector.campaign().await.unwrap();
-        assert!(elector.health().is_recording);
-        wait_until("the report", || !elector.health().is_recording);
-        let health = elector.health();
-        assert!(health.warnings[0].contains("has blocked for"), "{health:?}");
-        assert!(health.is_live && health.is_ready && leadership.is_valid(), "{health:?}");
-        blocked.store(false, Ordering::SeqCst);
-        wait_until("the recovery", || elector.health().is_recording);
-        assert!(leadership.is_valid());
-    });
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "blocked").build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+    assert!(elector.health().is_recording, "a short block must not be reported");
+
+    wait_until("the report of the block", || !elector.health().is_recording);
+    let health = elector.health();
+    assert_contains(&health.warnings[0], "has blocked for");
+    assert!(health.is_live, "{health:?}");
+    assert!(health.is_ready, "{health:?}");
+    assert_valid(&leadership);
+
+    is_blocking.store(false, Ordering::SeqCst);
+    wait_until("the recovery", || elector.health().is_recording);
+    assert_valid(&leadership);
 }

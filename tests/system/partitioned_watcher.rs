@@ -1,4 +1,5 @@
-//! A worker that stops when its status watch says so is told before its successor begins, although it is cut off.
+//! A worker learns only from its status watch that it no longer leads. Even in a network partition, the watch must tell
+//! the worker before the successor begins.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -9,6 +10,7 @@ use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk::client;
 use dynamo_elector_rig::server::{Distance, Server};
 
+/// How the term of the partitioned leader ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     AtDeadline,
@@ -39,9 +41,14 @@ impl Worker {
     }
 
     /// Waits for an event, and returns its time on the host's monotonic clock.
+    #[track_caller]
     fn time_of(&mut self, event: &str) -> u64 {
-        let time_in = |line: String| Some(line.split_once(event)?.1.trim().parse().unwrap());
-        self.output.find_map(|line| time_in(line.unwrap())).unwrap_or_else(|| panic!("the worker never said {event:?}"))
+        for line in &mut self.output {
+            if let Some((_, time)) = line.unwrap().split_once(event) {
+                return time.trim().parse().unwrap();
+            }
+        }
+        panic!("the worker never printed {event:?}");
     }
 }
 
@@ -67,6 +74,7 @@ async fn worker_subprocess() {
 
     let work = async {
         receiver.wait_for(|status| status.is_leader()).await.unwrap();
+        // The view keeps the drain from ending.
         let view = if end == End::DuringDrain { elector.leadership() } else { None };
         if let Some(view) = &view {
             let elector = elector.clone();
@@ -83,28 +91,29 @@ async fn worker_subprocess() {
 
 #[test]
 fn watcher_is_told_before_its_successor_begins() {
-    let check = |end| {
-        let leader_port = Server::start();
-        let successor_port = leader_port.open_port(Distance::default());
-        let mut leader = Worker::start(&leader_port, end);
-        leader.time_of("began");
-        let mut successor = Worker::start(&successor_port, End::AtDeadline);
-        while successor_port.calls_since(0).iter().all(|call| call.operation != "GetItem") {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-
-        leader_port.hang();
-        let stopped = leader.time_of("stopped");
-        let began = successor.time_of("began");
-
-        let late = Duration::from_nanos(stopped.saturating_sub(began));
-        assert!(stopped < began, "{end:?}: the leader was told {late:?} after its successor had begun");
-        println!("{end:?}: told {:?} before the successor began", Duration::from_nanos(began - stopped));
-    };
-
     std::thread::scope(|threads| {
         for end in ENDS {
-            threads.spawn(move || check(end));
+            threads.spawn(move || check_partition_of_leader(end));
         }
     });
+}
+
+fn check_partition_of_leader(end: End) {
+    let leader_port = Server::start();
+    let successor_port = leader_port.open_port(Distance::default());
+    let mut leader = Worker::start(&leader_port, end);
+    leader.time_of("began");
+    let mut successor = Worker::start(&successor_port, End::AtDeadline);
+    let has_successor_read_record = || successor_port.calls_since(0).iter().any(|call| call.operation == "GetItem");
+    while !has_successor_read_record() {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+
+    leader_port.hang();
+    let stopped_at = leader.time_of("stopped");
+    let began_at = successor.time_of("began");
+
+    let late = Duration::from_nanos(stopped_at.saturating_sub(began_at));
+    assert!(stopped_at < began_at, "{end:?}: the leader was told {late:?} after its successor had begun");
+    println!("{end:?}: told {:?} before the successor began", Duration::from_nanos(began_at - stopped_at));
 }

@@ -1,470 +1,341 @@
-//! Services in real time: what ends their processes, how they handle signals, and what they leave behind. Each scenario
-//! runs in its own process: this program again, with the scenario in an environment variable.
+//! Services in real time: what ends their processes, how they handle signals, and what they leave behind. Most tests
+//! start a child process that runs a [`Scenario`].
 
-use std::io::{BufRead, BufReader, Read};
+mod scenarios;
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, EndReason, ErrorKind, Leadership, LockClient, Service, Timing, WorkResult};
+use dynamo_elector::{
+    Elector, Embedded, EndReason, ErrorKind, Leadership, LeadershipView, LockClient, Service, Timing, WorkResult,
+};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::clock::instant;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use dynamo_elector_rig::server::Server;
+use rustix::process::{Pid, Signal, kill_process};
+use scenarios::Scenario;
 use tokio::runtime::Runtime;
 
-const SCENARIO_VARIABLE: &str = "SERVICES_PART";
-const ENDPOINT: &str = "SERVICES_ENDPOINT";
+use crate::support::embedded_client;
 
-/// Starts this program again, for a scenario of [`subprocess_entry_point`].
-fn start(scenario: &str, endpoint: &str) -> Child {
-    Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "services::subprocess_entry_point", "--include-ignored", "--nocapture"])
-        .env(SCENARIO_VARIABLE, scenario)
-        .env(ENDPOINT, endpoint)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap()
+const SCENARIO_VARIABLE: &str = "SERVICES_SCENARIO";
+const ENDPOINT_VARIABLE: &str = "SERVICES_ENDPOINT";
+
+/// The entry point of child processes, not a test itself.
+#[test]
+#[ignore = "started by the other tests"]
+fn subprocess_entry_point() {
+    let Ok(name) = std::env::var(SCENARIO_VARIABLE) else { return };
+    let endpoint = std::env::var(ENDPOINT_VARIABLE).unwrap();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+
+    Runtime::new().unwrap().block_on(Scenario::from_name(&name).run(&endpoint));
 }
 
-/// Waits for the end of the process. Returns its status and its output.
-fn end(mut child: Child) -> (ExitStatus, String) {
-    let (mut out, mut err) = (String::new(), String::new());
-    let mut errors = child.stderr.take().unwrap();
-    let reader = std::thread::spawn(move || {
-        errors.read_to_string(&mut err).unwrap();
-        err
-    });
-    if let Some(mut rest) = child.stdout.take() {
-        rest.read_to_string(&mut out).unwrap();
+/// A child process that runs a scenario.
+struct Subprocess(Child);
+
+impl Subprocess {
+    /// Starts a scenario that has an embedded engine of its own.
+    fn start(scenario: Scenario) -> Self {
+        Self::start_with_endpoint(scenario, "")
     }
-    let status = child.wait().unwrap();
-    (status, out + &reader.join().unwrap())
-}
 
-/// Reads the output until a line contains this text.
-fn read_until(child: &mut Child, line: &str) -> Vec<String> {
-    let mut lines = Vec::new();
-    // Without read-ahead, so that later output stays in the pipe.
-    let mut reader = BufReader::with_capacity(1, child.stdout.as_mut().unwrap());
-    loop {
-        let mut text = String::new();
-        assert!(reader.read_line(&mut text).unwrap() > 0, "the process has ended: {lines:?}");
-        lines.push(text.trim().to_owned());
-        if text.contains(line) {
-            return lines;
+    fn start_with_endpoint(scenario: Scenario, endpoint: &str) -> Self {
+        let child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", "services::subprocess_entry_point", "--include-ignored", "--nocapture"])
+            .env(SCENARIO_VARIABLE, format!("{scenario:?}"))
+            .env(ENDPOINT_VARIABLE, endpoint)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+        Self(child.unwrap())
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    /// Reads the standard output until a line contains `part`, and returns that line.
+    #[track_caller]
+    fn read_until(&mut self, part: &str) -> String {
+        // The reader does not read ahead, so that later output stays in the pipe.
+        let reader = BufReader::with_capacity(1, self.0.stdout.as_mut().unwrap());
+        let mut earlier_lines = Vec::new();
+        for line in reader.lines() {
+            let line = line.unwrap();
+            if line.contains(part) {
+                return line;
+            }
+            earlier_lines.push(line);
         }
+        panic!("the process has ended without printing {part:?}: {earlier_lines:?}");
     }
-}
 
-#[cfg(unix)]
-fn signal_of(status: ExitStatus) -> Option<i32> {
-    std::os::unix::process::ExitStatusExt::signal(&status)
+    /// Waits for the exit. Returns the exit status, and the unread standard output followed by the standard error.
+    fn wait(self) -> (ExitStatus, String) {
+        let output = self.0.wait_with_output().unwrap();
+        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        (output.status, text)
+    }
+
+    /// Waits for a successful exit, and returns the unread output.
+    #[track_caller]
+    fn wait_for_success(self) -> String {
+        let (status, output) = self.wait();
+        assert!(status.success(), "the process ended with {status}: {output}");
+        output
+    }
 }
 
 /// R7: a blocked thread cannot be dropped. With `abort_on_drain_timeout`, the keeper ends the process after the drain
 /// timeout.
 #[test]
 fn stuck_process_aborts_at_drain_timeout() {
-    const SIGABRT: i32 = 6;
-    for scenario in ["stuck after a shutdown", "stuck when cut off"] {
-        let mut child = start(scenario, "");
-        read_until(&mut child, "leading");
-        let (status, text) = end(child);
-        assert_eq!(signal_of(status), Some(SIGABRT), "{scenario}: {status} {text}");
-        assert!(text.contains("work did not stop by the drain deadline: aborting the process"), "{scenario}: {text}");
-        assert!(!text.contains("woke up"), "{scenario}: {text}");
+    for scenario in [Scenario::StuckAfterShutdown, Scenario::StuckAfterPartition] {
+        let _case = case!(scenario);
+        let mut process = Subprocess::start(scenario);
+        process.read_until("leading");
+
+        let (status, output) = process.wait();
+
+        assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{status}: {output}");
+        assert_contains(&output, "work did not stop by the drain deadline: aborting the process");
+        assert_lacks(&output, "woke up");
     }
 }
 
 #[test]
 fn process_that_drains_in_time_is_not_aborted() {
-    let (status, text) = end(start("stops in time", ""));
-    assert!(status.success() && text.contains("stopped by itself"), "{status} {text}");
+    let output = Subprocess::start(Scenario::DrainInTime).wait_for_success();
+
+    assert_contains(output, "stopped by itself");
 }
 
 #[test]
 fn signal_drains_work_and_releases_lease() {
-    use rustix::process::{Pid, Signal, kill_process};
-    let scenarios = ["serves until a signal", "runs until a signal", "runs beside axum until a signal"];
-    for (scenario, signal) in scenarios.into_iter().flat_map(|it| [(it, Signal::TERM), (it, Signal::INT)]) {
-        let mut child = start(scenario, "");
-        read_until(&mut child, "leading");
-        kill_process(Pid::from_child(&child), signal).unwrap();
-        let (status, text) = end(child);
-        assert!(status.success(), "{status} {text}");
-        let (drained, released) = (text.find("drained").unwrap(), text.find("released: Some(Released)").unwrap());
-        assert!(drained < released, "{text}");
+    for scenario in [Scenario::ShutdownOnSignal, Scenario::RunUntilSignal, Scenario::RunUntilSignalBesideAxum] {
+        for signal in [Signal::TERM, Signal::INT] {
+            let _case = case!(scenario, signal);
+            let mut process = Subprocess::start(scenario);
+            process.read_until("leading");
+
+            process.signal(signal);
+
+            let output = process.wait_for_success();
+            let (_, after_drain) = output.split_once("drained").expect(&output);
+            assert_contains(after_drain, "released: Some(Released)");
+        }
     }
 }
 
-/// R9: when the process goes on, work that is ready runs before the keeper has cancelled the token.
+/// R9: when a frozen process continues, its work may be polled before the keeper has fired the cancellation token. So
+/// a guard must check the lease itself.
 #[test]
 fn guarded_work_makes_no_step_after_its_process_was_stopped() {
-    use rustix::process::{Pid, Signal, kill_process};
-    // Which thread runs first is a matter of luck, so several processes try it.
-    let stopped = [(); 6].map(|()| {
-        let mut child = start("works under guards", "");
-        read_until(&mut child, "working");
+    // Which thread runs first is a matter of chance, so the test uses several processes.
+    let mut processes = Vec::new();
+    for _ in 0..6 {
+        let mut process = Subprocess::start(Scenario::WorkUnderGuards);
+        process.read_until("working");
         std::thread::sleep(Duration::from_millis(50));
-        kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
-        child
-    });
+        process.signal(Signal::STOP);
+        processes.push(process);
+    }
     std::thread::sleep(Timing::aggressive().lease());
-    let ended = stopped.map(|child| {
-        kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
-        end(child)
-    });
-    for (status, text) in ended {
-        assert!(status.success() && text.contains("both guards have failed"), "{status} {text}");
-        // The signal may have come between a guard's check and its step.
-        assert!(text.matches("a step without the lease").count() <= 1, "{text}");
+
+    // All processes end before the first check, so that a failure leaves no frozen process behind.
+    let mut exits = Vec::new();
+    for process in processes {
+        process.signal(Signal::CONT);
+        exits.push(process.wait());
+    }
+
+    for (status, output) in exits {
+        assert!(status.success(), "the process ended with {status}: {output}");
+        assert_contains(&output, "both guards have failed");
+        // SIGSTOP may have come between a guard's check and its step.
+        assert!(output.matches("a step without the lease").count() <= 1, "{output}");
     }
 }
 
-/// The work knows of the end only by its cancellation token, and its task knows nothing of it.
+/// A frozen leader is replaced. After SIGCONT only the cancellation token tells its work of the loss, and the work must
+/// then abort the task that it has spawned.
 #[test]
 fn work_stops_its_task_after_its_process_was_stopped() {
-    use rustix::process::{Pid, Signal, kill_process};
     let server = Server::start();
-    let mut child = start("spawns a task", &server.url());
-    read_until(&mut child, "the task works");
-    kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
+    let mut process = Subprocess::start_with_endpoint(Scenario::SpawnTask, &server.url());
+    process.read_until("the task works");
+
+    process.signal(Signal::STOP);
     let runtime = Runtime::new().unwrap();
-    let _next_leader = runtime.block_on(async {
-        let locks = LockClient::builder(&renewing_client(&server.url(), &ShortLived::default()), "locks");
-        Elector::builder(&locks.build().await.unwrap(), "e").build().unwrap().campaign().await.unwrap()
+    let _next_leadership = runtime.block_on(async {
+        let client = renewing_client(&server.url(), &ShortLived::default());
+        let locks = LockClient::builder(&client, "locks").build().await.unwrap();
+        Elector::builder(&locks, "e").build().unwrap().campaign().await.unwrap()
     });
-    let continued = instant();
-    kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
-    let lines = read_until(&mut child, "the task has");
-    println!("{lines:?} {:?} after SIGCONT", continued.elapsed());
-    child.kill().unwrap();
-    child.wait().unwrap();
-    assert_eq!(lines.last().unwrap(), "the task has stopped");
+    let continued_at = instant();
+    process.signal(Signal::CONT);
+
+    let report = process.read_until("the task has");
+    println!("{report:?} {:?} after SIGCONT", continued_at.elapsed());
+    process.signal(Signal::KILL);
+    process.wait();
+    assert_eq!(report, "the task has stopped");
 }
 
-/// I8: no thread and no connection is left.
+/// I8: after a shutdown no thread, task or connection is left, even if the store does not respond.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn shutdown_leaves_no_threads_or_connections() {
     let server = Server::start();
-    let (status, text) = end(start("leaves nothing behind", &server.url()));
-    assert!(status.success() && text.contains("nothing is left: up"), "{status} {text}");
-    let mut child = start("leaves nothing behind, with the network down", &server.url());
-    read_until(&mut child, "leading");
+
+    let process = Subprocess::start_with_endpoint(Scenario::CleanShutdown, &server.url());
+    assert_contains(process.wait_for_success(), "nothing is left");
+
+    let mut process = Subprocess::start_with_endpoint(Scenario::CleanShutdownDuringOutage, &server.url());
+    process.read_until("leading");
     server.hang();
-    let (status, text) = end(child);
-    assert!(status.success() && text.contains("nothing is left: down"), "{status} {text}");
+    assert_contains(process.wait_for_success(), "nothing is left");
 }
 
-/// The entry point of child processes, not a test itself.
-#[test]
-#[ignore = "started by the other tests"]
-fn subprocess_entry_point() {
-    let Ok(scenario) = std::env::var(SCENARIO_VARIABLE) else { return };
-    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
-    let runtime = Runtime::new().unwrap();
-    let endpoint = std::env::var(ENDPOINT).unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn release_waits_for_guarded_blocking_work() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+    let sum = leadership.guard_blocking(|view| (1..=10).filter(|_| view.is_valid()).sum::<u32>()).await.unwrap();
+    assert_eq!(sum, 55, "`guard_blocking` must return the result of work that had a valid view");
+
+    // This work continues for 500 ms after it has noticed the end of the term and dropped its view.
+    let (started, has_started) = tokio::sync::oneshot::channel();
+    let slow_work = |view: LeadershipView| {
+        started.send(()).unwrap();
+        while view.ensure(Duration::ZERO).is_ok() {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        drop(view);
+        std::thread::sleep(Duration::from_millis(500));
+    };
+    let view = leadership.view();
+    let guarded = tokio::spawn(async move { view.guard_blocking(slow_work).await });
+    has_started.await.unwrap();
+
+    let resigned_at = instant();
+    leadership.resign().await;
+    assert_in_range("the time until the release", resigned_at.elapsed(), Duration::from_millis(450)..);
+    assert_eq!(guarded.await.unwrap().unwrap_err().kind(), ErrorKind::NotHeld);
+
+    // A panic of the work reaches the caller.
+    let leadership = elector.campaign().await.unwrap();
+    let view = leadership.view();
+    let guarded = tokio::spawn(async move { view.guard_blocking(|_| panic!("in the work")).await });
+    let join_error = guarded.await.unwrap_err();
+    assert!(join_error.is_panic(), "{join_error}");
+
+    // After the end of the term no work starts.
+    elector.shutdown().await;
+    let refused = leadership.guard_blocking(|_| unreachable!("the work must not start")).await;
+    assert_eq!(refused.unwrap_err().kind(), ErrorKind::NotHeld);
+}
+
+/// The method of the elector through which user code gets its leadership.
+#[derive(Debug, Clone, Copy)]
+enum Entry {
+    Run,
+    Campaign,
+}
+
+/// Wins the election in a runtime with one thread, and then immediately blocks that thread for `time`.
+fn lead_and_block_thread(elector: &Elector, entry: Entry, time: Duration) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        match scenario.as_str() {
-            "stuck after a shutdown" => block_thread(true, Duration::from_secs(60)).await,
-            "stuck when cut off" => block_thread(false, Duration::from_secs(60)).await,
-            "stops in time" => block_thread(true, Duration::from_millis(300)).await,
-            "serves until a signal" => serves_until_a_signal().await,
-            "runs until a signal" => runs_until_a_signal(false).await,
-            "runs beside axum until a signal" => runs_until_a_signal(true).await,
-            "works under guards" => works_under_guards().await,
-            "spawns a task" => spawns_a_task(&endpoint).await,
-            "leaves nothing behind" => leaves_nothing(&endpoint, "up").await,
-            "leaves nothing behind, with the network down" => leaves_nothing(&endpoint, "down").await,
-            other => panic!("unknown scenario: {other}"),
-        }
-    });
-}
-
-/// Work that blocks its thread after its token has fired, because of a shutdown or because the store is cut off.
-async fn block_thread(by_shutdown: bool, time: Duration) {
-    let (engine, faults) = (Embedded::in_memory().unwrap(), Faults::none());
-    let locks =
-        LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true).create_table();
-    let locks = locks.timing(Timing::aggressive()).build().await.unwrap();
-    let builder = Elector::builder(&locks, "e").drain_timeout(Duration::from_secs(1)).abort_on_drain_timeout(true);
-    let elector = builder.build().unwrap();
-    let stopper = elector.clone();
-    let run = elector.run(async move |leadership| {
-        println!("leading");
-        if by_shutdown {
-            let stopper = stopper.clone();
-            tokio::spawn(async move { stopper.shutdown().await });
-        } else {
-            faults.set(|_| Fault::LoseRequest);
-        }
-        leadership.cancelled().await;
-        std::thread::sleep(time);
-        println!("woke up");
-        Ok(())
-    });
-    run.await.unwrap();
-    println!("stopped by itself");
-}
-
-async fn serves_until_a_signal() {
-    let engine = Embedded::in_memory().unwrap();
-    let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-    let elector = Elector::builder(&locks, "e").build().unwrap();
-    elector.shutdown_on_signal().unwrap();
-    let shards = dynamo_elector::shards::Shards::builder(&locks, "g").count(1).build().unwrap();
-    shards.shutdown_on_signal().unwrap();
-    let run = elector.run(async |leadership| {
-        println!("leading");
-        leadership.cancelled().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        println!("drained");
-        Ok(())
-    });
-    tokio::try_join!(run, shards.run(async |_| Ok(()))).unwrap();
-    elector.stopped().await;
-    println!("released: {:?}", elector.status().latest().last_release);
-}
-
-async fn runs_until_a_signal(has_server: bool) {
-    let engine = Embedded::in_memory().unwrap();
-    let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-    let elector = Elector::builder(&locks, "e").build().unwrap();
-    let leader = elector.run_until_signal(async |leadership| {
-        println!("leading");
-        leadership.cancelled().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        println!("drained");
-        Ok(())
-    });
-    if has_server {
-        let (listener, stopping) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), elector.clone());
-        let routes: axum::Router = dynamo_elector::web::probes(elector.clone());
-        let server = axum::serve(listener, routes).with_graceful_shutdown(async move { _ = stopping.stopped().await });
-        let (led, served) = tokio::join!(leader, server);
-        led.unwrap();
-        served.unwrap();
-    } else {
-        leader.await.unwrap();
-    }
-    println!("released: {:?}", elector.status().latest().last_release);
-}
-
-async fn works_under_guards() {
-    async fn work(is_valid: impl Fn() -> bool + Send) {
-        loop {
-            tokio::task::yield_now().await;
-            if !is_valid() {
-                println!("a step without the lease");
+        match entry {
+            Entry::Run => {
+                let work = async |_| {
+                    std::thread::sleep(time);
+                    Ok(())
+                };
+                elector.run(work).await.unwrap();
+            }
+            Entry::Campaign => {
+                let _leadership = elector.campaign().await.unwrap();
+                std::thread::sleep(time);
             }
         }
-    }
-    let engine = Embedded::in_memory().unwrap();
-    let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-    let elector = Elector::builder(&locks, "e").build().unwrap();
-    let (lock, leadership) = (locks.acquire("job").await.unwrap(), elector.campaign().await.unwrap());
-    println!("working");
-    let ended = tokio::join!(lock.guard(work(|| lock.is_valid())), leadership.guard(work(|| leadership.is_valid())));
-    assert!(ended.0.is_err(), "the guard of the lock returned {:?}", ended.0);
-    assert!(ended.1.is_err(), "the guard of the leadership returned {:?}", ended.1);
-    println!("both guards have failed");
-}
-
-async fn spawns_a_task(endpoint: &str) {
-    let locks = LockClient::builder(&renewing_client(endpoint, &ShortLived::default()), "locks").create_table();
-    let locks = locks.timing(Timing::aggressive()).build().await.unwrap();
-    let (alive, mut task_signs) = tokio::sync::mpsc::channel::<()>(1);
-    let mut alive = Some(alive);
-    let work = move |leadership: Leadership| {
-        let alive = alive.take();
-        async move {
-            let task = tokio::spawn(async move {
-                let alive = alive.unwrap();
-                alive.send(()).await.unwrap();
-                std::future::pending::<()>().await;
-            });
-            leadership.cancelled().await;
-            task.abort();
-            Ok(())
-        }
-    };
-    let elector = Elector::builder(&locks, "e").on_elected(work).start().unwrap().into_elector();
-    elector.wait_for_leadership().await.unwrap();
-    let leadership = elector.leadership().unwrap();
-    task_signs.recv().await.unwrap();
-
-    // The test stops this process at this line. A wait for leadership that began later would miss the only term.
-    println!("the task works");
-    leadership.cancelled().await;
-    drop(leadership);
-
-    let has_stopped = tokio::time::timeout(Duration::from_secs(20), task_signs.recv()).await.is_ok();
-    println!("the task has {}", if has_stopped { "stopped" } else { "worked on" });
-}
-
-fn threads() -> usize {
-    let tasks = std::fs::read_dir("/proc/self/task").unwrap();
-    let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).unwrap_or_default();
-    tasks.map(|task| name(task.unwrap())).filter(|name| name.starts_with("dynamo-elector")).count()
-}
-
-fn sockets() -> usize {
-    let files = std::fs::read_dir("/proc/self/fd").unwrap();
-    let target = |file: std::fs::DirEntry| std::fs::read_link(file.path()).unwrap_or_default();
-    files.map(|file| target(file.unwrap())).filter(|target| target.to_string_lossy().starts_with("socket:")).count()
-}
-
-async fn leaves_nothing(endpoint: &str, network: &str) {
-    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let (idle, connections) = (tasks(), sockets());
-    assert_eq!(threads(), 0);
-    {
-        let client = renewing_client(endpoint, &ShortLived::default());
-        let table = format!("locks-{network}");
-        let builder = LockClient::builder(&client, table).create_table().timing(Timing::aggressive());
-        let locks = builder.build().await.unwrap();
-        let running = Elector::builder(&locks, "e")
-            .on_elected(|leadership| async move {
-                leadership.cancelled().await;
-                Ok(())
-            })
-            .on_leader_changed(|_| async {})
-            .start()
-            .unwrap();
-        running.elector().wait_for_leadership().await.unwrap();
-        assert_eq!(threads(), 2, "the keeper and the telemetry thread");
-        assert!(sockets() > connections, "{} sockets, {connections} before", sockets());
-        assert!(tasks() > idle, "{} tasks, {idle} before", tasks());
-        println!("leading");
-        if network == "down" {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        running.shutdown().await.unwrap();
-        locks.shutdown().await;
-    }
-    // The keeper ends when its last handle is dropped.
-    let deadline = instant() + Duration::from_secs(30);
-    while (threads(), tasks(), sockets()) != (0, idle, connections) {
-        assert!(instant() < deadline, "left: {} threads, {} tasks, {} sockets", threads(), tasks(), sockets());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    println!("nothing is left: {network}");
-}
-
-#[test]
-fn release_waits_for_guarded_blocking_work() {
-    let runtime = Runtime::new().unwrap();
-    runtime.block_on(async {
-        let engine = Embedded::in_memory().unwrap();
-        let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-        let elector = Elector::builder(&locks, "e").build().unwrap();
-        let leadership = elector.campaign().await.unwrap();
-        let sum = leadership.guard_blocking(|view| (1..=10).filter(|_| view.is_valid()).sum::<u32>()).await.unwrap();
-        assert_eq!(sum, 55);
-
-        // The call returns at once, although the thread takes a while to notice. The release waits for the thread.
-        let view_of_work = leadership.view();
-        let (started, has_started) = tokio::sync::oneshot::channel();
-        let work = tokio::spawn(async move {
-            let slow = |view: dynamo_elector::LeadershipView| {
-                started.send(()).unwrap();
-                while view.ensure(Duration::ZERO).is_ok() {
-                    std::thread::sleep(Duration::from_millis(5));
-                }
-                drop(view);
-                std::thread::sleep(Duration::from_millis(500));
-            };
-            view_of_work.guard_blocking(slow).await
-        });
-        has_started.await.unwrap();
-        let start = instant();
-        leadership.resign().await;
-        assert!(start.elapsed() >= Duration::from_millis(450), "released while work still ran: {:?}", start.elapsed());
-        assert_eq!(work.await.unwrap().unwrap_err().kind(), ErrorKind::NotHeld);
-
-        let leadership = elector.campaign().await.unwrap();
-        let view = leadership.view();
-        let panicked = tokio::spawn(async move { view.guard_blocking(|_| panic!("in the work")).await });
-        assert!(panicked.await.unwrap_err().is_panic());
-        elector.shutdown().await;
-        let ended = leadership.guard_blocking(|_| unreachable!("the work must not start")).await;
-        assert_eq!(ended.unwrap_err().kind(), ErrorKind::NotHeld);
     });
 }
 
 /// Work blocks its thread before it has fed the watchdog even once. The watchdog must still trip.
-#[test]
-fn work_that_blocks_immediately_trips_watchdog() {
-    let blocked = Duration::from_secs(6);
-    let start_blocked_work = |elector: Elector, campaigned: bool| {
-        std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
-                if campaigned {
-                    let leadership = elector.campaign().await.unwrap();
-                    std::thread::sleep(blocked);
-                    return drop(leadership);
-                }
-                let work = elector.run(async |_| {
-                    std::thread::sleep(blocked);
-                    Ok(())
-                });
-                work.await.unwrap();
-            });
-        })
-    };
-    Runtime::new().unwrap().block_on(async {
-        let engine = Embedded::in_memory().unwrap();
-        let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-        let mut electors = Vec::new();
-        for campaigned in [false, true] {
-            let builder = Elector::builder(&locks, format!("campaigned: {campaigned}")).stop_after_success(true);
-            let builder = builder.watchdog_timeout(Duration::from_secs(2)).drain_timeout(Duration::from_millis(200));
-            let elector = builder.build().unwrap();
-            electors.push((elector.clone(), start_blocked_work(elector, campaigned)));
-        }
-        let start = instant();
-        for (elector, _) in &electors {
-            let mut status = elector.status();
-            let ended = status.wait_for(|status| status.last_end.is_some());
-            let ended = tokio::time::timeout(blocked.saturating_sub(start.elapsed()), ended).await;
-            let ended = ended.unwrap_or_else(|_| panic!("{} still leads", elector.name())).unwrap();
-            assert_eq!(ended.last_end, Some(EndReason::Unresponsive), "{}", elector.name());
-        }
-        assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
-        for (_, thread) in electors {
-            thread.join().unwrap();
-        }
-    });
+#[tokio::test(flavor = "multi_thread")]
+async fn work_that_blocks_immediately_trips_watchdog() {
+    let watchdog_timeout = Duration::from_secs(2);
+    let blocked_for = Duration::from_secs(6);
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+
+    let mut electors = Vec::new();
+    let mut threads = Vec::new();
+    for entry in [Entry::Run, Entry::Campaign] {
+        let elector = Elector::builder(&locks, format!("{entry:?}"))
+            .stop_after_success(true)
+            .watchdog_timeout(watchdog_timeout)
+            .drain_timeout(Duration::from_millis(200))
+            .build()
+            .unwrap();
+        electors.push(elector.clone());
+        threads.push(std::thread::spawn(move || lead_and_block_thread(&elector, entry, blocked_for)));
+    }
+
+    let start = instant();
+    for elector in &electors {
+        let mut watch = elector.status();
+        let term_ends = watch.wait_for(|status| status.last_end.is_some());
+        let ended = tokio::time::timeout(blocked_for.saturating_sub(start.elapsed()), term_ends).await;
+        let status = ended.unwrap_or_else(|_| panic!("{} still leads", elector.name())).unwrap();
+        assert_eq!(status.last_end, Some(EndReason::Unresponsive), "{}", elector.name());
+    }
+    assert_in_range("the time until both watchdogs tripped", start.elapsed(), watchdog_timeout..);
+    for thread in threads {
+        thread.join().unwrap();
+    }
 }
 
-/// The service is dropped before the shutdown returns, so its resources can be closed afterwards.
-#[test]
-fn service_is_dropped_before_shutdown_returns() {
-    struct SlowToDrop(Arc<AtomicBool>);
-    impl Service for SlowToDrop {
-        async fn on_elected(&mut self, _: Leadership) -> WorkResult {
-            Ok(())
-        }
+struct SlowToDrop {
+    is_dropped: Arc<AtomicBool>,
+}
+
+impl Service for SlowToDrop {
+    async fn on_elected(&mut self, _: Leadership) -> WorkResult {
+        Ok(())
     }
-    impl Drop for SlowToDrop {
-        fn drop(&mut self) {
-            std::thread::sleep(Duration::from_millis(200));
-            self.0.store(true, Ordering::SeqCst);
-        }
+}
+
+impl Drop for SlowToDrop {
+    fn drop(&mut self) {
+        std::thread::sleep(Duration::from_millis(200));
+        self.is_dropped.store(true, Ordering::SeqCst);
     }
-    Runtime::new().unwrap().block_on(async {
-        let engine = Embedded::in_memory().unwrap();
-        let locks = LockClient::embedded(&engine, "locks").timing(Timing::aggressive()).build().await.unwrap();
-        let (elector, dropped) = (Elector::builder(&locks, "e").build().unwrap(), Arc::default());
-        let _running = elector.start(SlowToDrop(Arc::clone(&dropped))).unwrap();
-        elector.wait_for_leadership().await.unwrap();
-        elector.shutdown().await;
-        assert!(dropped.load(Ordering::SeqCst), "the service must be dropped by the shutdown");
-    });
+}
+
+/// The service is dropped before the shutdown returns, so the user can close its resources afterwards.
+#[tokio::test(flavor = "multi_thread")]
+async fn service_is_dropped_before_shutdown_returns() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let is_dropped = Arc::default();
+    let _running = elector.start(SlowToDrop { is_dropped: Arc::clone(&is_dropped) }).unwrap();
+    elector.wait_for_leadership().await.unwrap();
+
+    elector.shutdown().await;
+
+    assert!(is_dropped.load(Ordering::SeqCst), "the shutdown must drop the service");
 }

@@ -1,0 +1,286 @@
+//! The programs that the tests of services run as child processes. Each program reports its progress on its standard
+//! output.
+
+use std::time::Duration;
+
+use dynamo_elector::shards::Shards;
+use dynamo_elector::testing::{Fault, Faults};
+use dynamo_elector::{Elector, Embedded, Leadership, LockClient, Timing, WorkResult};
+use dynamo_elector_rig::checks::assert_in_range;
+use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{embedded_client, http_client_builder};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scenario {
+    StuckAfterShutdown,
+    StuckAfterPartition,
+    DrainInTime,
+    ShutdownOnSignal,
+    RunUntilSignal,
+    RunUntilSignalBesideAxum,
+    WorkUnderGuards,
+    SpawnTask,
+    CleanShutdown,
+    CleanShutdownDuringOutage,
+}
+
+impl Scenario {
+    const ALL: [Self; 10] = [
+        Self::StuckAfterShutdown,
+        Self::StuckAfterPartition,
+        Self::DrainInTime,
+        Self::ShutdownOnSignal,
+        Self::RunUntilSignal,
+        Self::RunUntilSignalBesideAxum,
+        Self::WorkUnderGuards,
+        Self::SpawnTask,
+        Self::CleanShutdown,
+        Self::CleanShutdownDuringOutage,
+    ];
+
+    pub(super) fn from_name(name: &str) -> Self {
+        let scenario = Self::ALL.into_iter().find(|scenario| format!("{scenario:?}") == name);
+        scenario.unwrap_or_else(|| panic!("unknown scenario: {name}"))
+    }
+
+    /// `endpoint` is the URL of the test's server, for the scenarios that have no engine of their own.
+    pub(super) async fn run(self, endpoint: &str) {
+        match self {
+            Self::StuckAfterShutdown => block_thread_in_drain(TermEnd::Shutdown, Duration::from_secs(60)).await,
+            Self::StuckAfterPartition => block_thread_in_drain(TermEnd::Partition, Duration::from_secs(60)).await,
+            Self::DrainInTime => block_thread_in_drain(TermEnd::Shutdown, Duration::from_millis(300)).await,
+            Self::ShutdownOnSignal => shut_down_on_signal().await,
+            Self::RunUntilSignal => run_until_signal().await,
+            Self::RunUntilSignalBesideAxum => run_until_signal_beside_axum().await,
+            Self::WorkUnderGuards => work_under_guards().await,
+            Self::SpawnTask => spawn_task(endpoint).await,
+            Self::CleanShutdown => shut_down_cleanly(endpoint, "locks-up", Duration::ZERO).await,
+            // The longer term gives the test the time to begin the outage.
+            Self::CleanShutdownDuringOutage => {
+                shut_down_cleanly(endpoint, "locks-down", Duration::from_millis(500)).await
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum TermEnd {
+    Shutdown,
+    Partition,
+}
+
+/// The work ends its own term, and blocks its thread for `time` after the cancellation. The drain timeout is 1 s.
+async fn block_thread_in_drain(end: TermEnd, time: Duration) {
+    let engine = Embedded::in_memory().unwrap();
+    let faults = Faults::none();
+    let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
+    let locks = builder.create_table().timing(Timing::aggressive()).build().await.unwrap();
+    let builder = Elector::builder(&locks, "e").drain_timeout(Duration::from_secs(1)).abort_on_drain_timeout(true);
+    let elector = builder.build().unwrap();
+
+    let elector_of_work = elector.clone();
+    let run = elector.run(async move |leadership| {
+        println!("leading");
+        match end {
+            TermEnd::Shutdown => {
+                let elector = elector_of_work.clone();
+                tokio::spawn(async move { elector.shutdown().await });
+            }
+            TermEnd::Partition => faults.set(|_| Fault::LoseRequest),
+        }
+
+        leadership.cancelled().await;
+        std::thread::sleep(time);
+        println!("woke up");
+        Ok(())
+    });
+    run.await.unwrap();
+    println!("stopped by itself");
+}
+
+/// Work that needs 200 ms to drain.
+async fn lead_and_drain(leadership: Leadership) -> WorkResult {
+    println!("leading");
+    leadership.cancelled().await;
+    sleep(Duration::from_millis(200)).await;
+    println!("drained");
+    Ok(())
+}
+
+fn print_release(elector: &Elector) {
+    println!("released: {:?}", elector.status().latest().last_release);
+}
+
+/// One signal shuts down both an elector and a member of a group of shards.
+async fn shut_down_on_signal() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    elector.shutdown_on_signal().unwrap();
+    let shards = Shards::builder(&locks, "g").count(1).build().unwrap();
+    shards.shutdown_on_signal().unwrap();
+
+    tokio::try_join!(elector.run(lead_and_drain), shards.run(async |_| Ok(()))).unwrap();
+
+    elector.stopped().await;
+    print_release(&elector);
+}
+
+async fn run_until_signal() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+
+    elector.run_until_signal(lead_and_drain).await.unwrap();
+
+    print_release(&elector);
+}
+
+/// A server of the probes shuts down when the elector has stopped.
+async fn run_until_signal_beside_axum() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let run = elector.run_until_signal(lead_and_drain);
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let routes: axum::Router = dynamo_elector::web::probes(elector.clone());
+    let elector_of_server = elector.clone();
+    let server = axum::serve(listener, routes).with_graceful_shutdown(async move {
+        elector_of_server.stopped().await;
+    });
+
+    let (run_result, server_result) = tokio::join!(run, server);
+    run_result.unwrap();
+    server_result.unwrap();
+    print_release(&elector);
+}
+
+/// Endless work that is always ready. It reports each step that it makes without a valid lease.
+async fn step_forever(is_valid: impl Fn() -> bool + Send) {
+    loop {
+        tokio::task::yield_now().await;
+        if !is_valid() {
+            println!("a step without the lease");
+        }
+    }
+}
+
+async fn work_under_guards() {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let lock = locks.acquire("job").await.unwrap();
+    let leadership = elector.campaign().await.unwrap();
+
+    println!("working");
+    let under_lock = lock.guard(step_forever(|| lock.is_valid()));
+    let under_leadership = leadership.guard(step_forever(|| leadership.is_valid()));
+    let (lock_result, leadership_result) = tokio::join!(under_lock, under_leadership);
+
+    lock_result.expect_err("the guard of the lock must fail");
+    leadership_result.expect_err("the guard of the leadership must fail");
+    println!("both guards have failed");
+}
+
+/// The work spawns a task, and aborts the task when the cancellation token fires.
+async fn spawn_task(endpoint: &str) {
+    let locks = http_client_builder(endpoint).create_table().build().await.unwrap();
+    // The task sends one message when it starts, and closes the channel when it is aborted.
+    let (sender, mut from_task) = tokio::sync::mpsc::channel::<()>(1);
+    let mut sender = Some(sender);
+    let work = move |leadership: Leadership| {
+        let sender = sender.take();
+        async move {
+            let task = tokio::spawn(async move {
+                let sender = sender.unwrap();
+                sender.send(()).await.unwrap();
+                std::future::pending::<()>().await;
+            });
+            leadership.cancelled().await;
+            task.abort();
+            Ok(())
+        }
+    };
+
+    let elector = Elector::builder(&locks, "e").on_elected(work).start().unwrap().into_elector();
+    elector.wait_for_leadership().await.unwrap();
+    let leadership = elector.leadership().unwrap();
+    from_task.recv().await.unwrap();
+
+    // The test stops this process at this line. A wait for leadership that began later would miss the only term.
+    println!("the task works");
+    leadership.cancelled().await;
+    drop(leadership);
+
+    let has_stopped = timeout(Duration::from_secs(20), from_task.recv()).await.is_ok();
+    println!("the task has {}", if has_stopped { "stopped" } else { "continued" });
+}
+
+/// What the process has open at one moment.
+#[derive(Debug, PartialEq, Eq)]
+struct Resources {
+    /// The threads that the library has started.
+    threads: usize,
+    tasks: usize,
+    sockets: usize,
+}
+
+impl Resources {
+    fn count() -> Self {
+        let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        // A thread or a file descriptor may be gone when it is read.
+        let thread_names =
+            entries("/proc/self/task").filter_map(|thread| std::fs::read_to_string(thread.join("comm")).ok());
+        let threads = thread_names.filter(|name| name.starts_with("dynamo-elector")).count();
+        let open_files = entries("/proc/self/fd").filter_map(|descriptor| std::fs::read_link(descriptor).ok());
+        let sockets = open_files.filter(|file| file.to_string_lossy().starts_with("socket:")).count();
+
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        Self { threads, tasks, sockets }
+    }
+}
+
+/// Leads for `term_length` and shuts down. Then checks that the process has the same resources as before.
+async fn shut_down_cleanly(endpoint: &str, table: &str, term_length: Duration) {
+    let before = Resources::count();
+    assert_eq!(before.threads, 0);
+
+    // The keeper ends when its last handle is dropped, at the end of this block.
+    {
+        let client = renewing_client(endpoint, &ShortLived::default());
+        let builder = LockClient::builder(&client, table).create_table().timing(Timing::aggressive());
+        let locks = builder.build().await.unwrap();
+        let running = Elector::builder(&locks, "e")
+            .on_elected(|leadership| async move {
+                leadership.cancelled().await;
+                Ok(())
+            })
+            .on_leader_changed(|_| async {})
+            .start()
+            .unwrap();
+        running.elector().wait_for_leadership().await.unwrap();
+
+        let leading = Resources::count();
+        assert_eq!(leading.threads, 2, "the keeper and the telemetry thread must run");
+        assert_in_range("the sockets of a leader", leading.sockets, before.sockets + 1..);
+        assert_in_range("the tasks of a leader", leading.tasks, before.tasks + 1..);
+        println!("leading");
+        if !term_length.is_zero() {
+            sleep(term_length).await;
+        }
+
+        running.shutdown().await.unwrap();
+        locks.shutdown().await;
+    }
+
+    let deadline = instant() + Duration::from_secs(30);
+    while Resources::count() != before {
+        assert!(instant() < deadline, "the process has {:?}, but had {before:?}", Resources::count());
+        sleep(Duration::from_millis(20)).await;
+    }
+    println!("nothing is left");
+}
