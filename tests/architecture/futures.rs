@@ -1,4 +1,5 @@
-//! Users can spawn each public future. The signature of an `async fn` does not say so, and its body can change that.
+//! Users can spawn each public future. The signature of an `async fn` does not show whether its future is `Send`, and a
+//! change of the function's body can break that.
 
 use aws_sdk_dynamodb::operation::put_item::builders::PutItemFluentBuilder;
 use dynamo_elector::schedule::{Run, Schedule, ScheduleAdmin};
@@ -6,14 +7,14 @@ use dynamo_elector::shards::{Checkpoint, Shard, ShardAdmin, Shards};
 use dynamo_elector::testing::{ScriptedElection, ScriptedGroup, ScriptedMember, WallClock};
 use dynamo_elector::*;
 
-/// Stands for an argument. The calls are only compiled.
+/// Stands for an argument of any type. The calls are only compiled, and never run.
 fn any<T>() -> T {
     unreachable!()
 }
 
 fn spawnable<F: Future + Send + 'static>(_: impl FnOnce() -> F) {}
 
-/// Compiles only if a task can await each call. Returns the names of the functions.
+/// Compiles only if a task can await each call. Expands to the functions' names, such as `Elector::campaign`.
 macro_rules! spawnable {
     ($($owner:ident: $($function:ident($($argument:expr),*)),+;)+) => {
         [$($({
@@ -36,25 +37,26 @@ fn public_futures_are_send() {
         Embedded: dispatch(any(), "", any());
         Fence: transact(any(), any());
         FenceCondition: send(any(), any::<PutItemFluentBuilder>());
-        Leadership: at_risk(any()), guard(any(), async {}), guard_blocking(any(), drop), hand_off(any()), resign(any()),
-            restore_fence(any());
+        Leadership: at_risk(any()), guard(any(), async {}), guard_blocking(any(), drop), hand_off(any()),
+            resign(any()), restore_fence(any());
         LeadershipView: guard(any(), async {}), guard_blocking(any(), drop);
         Lock: at_risk(any()), extend(any(), any()), guard(any(), async {}), guard_blocking(any(), |_| ()),
             set_lease(any(), any()), restore_fence(any());
-        LockClient: try_acquire(any(), ""), shutdown(any()), force_release(any(), ""), retire(any(), ""), get(any(), ""),
-            force_release_term(any(), any()), past_terms(any(), ""), release(any(), ""), release_from_file(any(), any());
+        LockClient: try_acquire(any(), ""), shutdown(any()), force_release(any(), ""), retire(any(), ""),
+            get(any(), ""), force_release_term(any(), any()), past_terms(any(), ""), release(any(), ""),
+            release_from_file(any(), any());
         LockClientBuilder: build(any());
         LockTable: check(any()), ensure(any(), any()), exists(any());
         Observer: wait_for_leader(any(), "");
-        Operator: hand_off(any(), ""), pause(any(), ""), pause_after_term(any(), ""), resign(any(), ""), resume(any(), ""),
-            transfer(any(), "", "");
+        Operator: hand_off(any(), ""), pause(any(), ""), pause_after_term(any(), ""), resign(any(), ""),
+            resume(any(), ""), transfer(any(), "", "");
         Run: cancelled(any()), dismissed(any());
         Schedule: lead(any(), any()), run(any());
-        ScheduleAdmin: backfill(any(), "", any(), any()), cancel_backfill(any(), ""), jobs(any()), pause(any(), "", "", ""),
-            resume(any(), ""), summary(any()), trigger(any(), ""), cancel(any(), ""), wait_for_run(any(), ""),
-            wait_until_paused(any(), "");
-        ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()), recover(any()), with_timing("", any()),
-            with_settings("", |locks| locks);
+        ScheduleAdmin: backfill(any(), "", any(), any()), cancel_backfill(any(), ""), jobs(any()),
+            pause(any(), "", "", ""), resume(any(), ""), summary(any()), trigger(any(), ""), cancel(any(), ""),
+            wait_for_run(any(), ""), wait_until_paused(any(), "");
+        ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()),
+            recover(any()), with_timing("", any()), with_settings("", |locks| locks);
         ScriptedGroup: join(any(), |builder| builder), new("", async |_| Ok(())), settle(any());
         ScriptedMember: crash(any()), leave(any());
         ServiceHandle: join(any()), shutdown(any());
@@ -67,10 +69,13 @@ fn public_futures_are_send() {
         StatusWatch: changed(any()), wait_for(any(), |_| true);
         WallClock: advance(any(), any());
     };
-    // The trait of axum demands it of an extractor.
-    let others = ["termination", "LeaderOnly::from_request_parts"];
-    let api = include_str!("../../docs/public-api.txt").lines();
-    let public = api.filter_map(|line| line.strip_prefix("pub async fn ")?.split(['(', '<']).next());
-    let is_checked = |path: &str| checked.iter().chain(&others).any(|name| path.ends_with(&format!("::{name}")));
-    assert_eq!(public.filter(|path| !is_checked(path)).collect::<Vec<_>>(), [""; 0], "add them above");
+
+    // The test checks `termination` above, and axum's trait demands `Send` of an extractor.
+    let checked_elsewhere = ["termination", "LeaderOnly::from_request_parts"];
+    let is_checked =
+        |path: &str| checked.iter().chain(&checked_elsewhere).any(|name| path.ends_with(&format!("::{name}")));
+    let api = include_str!("../../docs/public-api.txt");
+    let async_functions = api.lines().filter_map(|line| line.strip_prefix("pub async fn ")?.split(['(', '<']).next());
+    let unchecked: Vec<&str> = async_functions.filter(|path| !is_checked(path)).collect();
+    assert!(unchecked.is_empty(), "add these functions to the list in this test: {unchecked:?}");
 }

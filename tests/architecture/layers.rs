@@ -1,285 +1,11 @@
-//! Which file of `src` and `cli/src` uses which other file, read from the sources: layers and circles.
+//! Which module may use which: the layers of the library and of the command line, and the ban on cycles between files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use syn::visit::Visit;
-
-/// A module, as the names that lead to it from the crate's root.
-type ModulePath = Vec<String>;
-
-#[derive(Default)]
-struct Module {
-    file: String,
-    children: BTreeSet<String>,
-    items: BTreeSet<String>,
-    /// What `use` imports, by its local name, with its path. Glob imports are in `globs`.
-    imports: BTreeMap<String, ModulePath>,
-    globs: Vec<ModulePath>,
-    /// Every path in the code, made absolute.
-    paths: BTreeSet<ModulePath>,
-}
-
-/// All modules of the crate, without unit tests and fuzz targets.
-struct Crate(BTreeMap<ModulePath, Module>);
-
-/// The files that each file uses. A re-exported name belongs to the file that defines it.
-fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
-    let mut modules = BTreeMap::new();
-    let top = if root.join("lib.rs").exists() { "lib.rs" } else { "main.rs" };
-    read(root, &root.join(top), Vec::new(), &mut modules);
-    let all = Crate(modules);
-    let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (path, module) in &all.0 {
-        let used = uses.entry(module.file.clone()).or_default();
-        // A private `use super::*` uses the parent, though it names nothing.
-        let parents = module.globs.iter().filter(|glob| path.starts_with(glob));
-        used.extend(
-            module
-                .paths
-                .iter()
-                .chain(parents)
-                .filter_map(|path| all.file_of(path, 0))
-                .filter(|file| *file != module.file),
-        );
-    }
-    uses
-}
-
-/// Groups of files that use each other, directly or indirectly.
-fn circles(uses: &BTreeMap<String, BTreeSet<String>>) -> Vec<BTreeSet<String>> {
-    let reach = |from: &String| {
-        let (mut reached, mut next) = (BTreeSet::new(), vec![from.clone()]);
-        while let Some(file) = next.pop() {
-            for used in uses.get(&file).into_iter().flatten() {
-                if reached.insert(used.clone()) {
-                    next.push(used.clone());
-                }
-            }
-        }
-        reached
-    };
-    let reached: BTreeMap<&String, BTreeSet<String>> = uses.keys().map(|file| (file, reach(file))).collect();
-    let circle = |file: &String| -> BTreeSet<String> {
-        reached[file]
-            .iter()
-            .filter(|other| reached.get(other).is_some_and(|reached| reached.contains(file)))
-            .cloned()
-            .collect()
-    };
-    let all: BTreeSet<BTreeSet<String>> = uses.keys().map(circle).filter(|circle| !circle.is_empty()).collect();
-    all.into_iter().collect()
-}
-
-fn read(root: &Path, file: &Path, path: ModulePath, modules: &mut BTreeMap<ModulePath, Module>) {
-    let text = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let code = syn::parse_file(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
-    module(root, &name, &code.items, path, modules);
-}
-
-fn module(root: &Path, file: &str, items: &[syn::Item], path: ModulePath, modules: &mut BTreeMap<ModulePath, Module>) {
-    let mut found = Module { file: file.to_owned(), ..Module::default() };
-    let words = words(items);
-    for item in items.iter().filter(|item| !is_test(attributes(item))) {
-        if let syn::Item::Mod(child) = item {
-            // The simulator includes files of the library, which are checked there.
-            if child.attrs.iter().any(|attribute| attribute.path().is_ident("path")) {
-                continue;
-            }
-            let name = child.ident.to_string();
-            found.children.insert(name.clone());
-            let child_path: ModulePath = path.iter().cloned().chain([name]).collect();
-            match &child.content {
-                Some((_, items)) => module(root, file, items, child_path, modules),
-                None => read(root, &file_of_module(root, &child_path), child_path, modules),
-            }
-            continue;
-        }
-        if let Some(name) = name_of(item) {
-            found.items.insert(name);
-        }
-        if let syn::Item::Use(item) = item {
-            let is_private = matches!(item.vis, syn::Visibility::Inherited);
-            import(&item.tree, Vec::new(), &path, &mut found, &|name| is_private || words.contains(name));
-            continue;
-        }
-        Paths { module: &path, found: &mut found.paths }.visit_item(item);
-    }
-    modules.insert(path, found);
-}
-
-fn file_of_module(root: &Path, path: &[String]) -> PathBuf {
-    let folder = path.iter().fold(root.to_owned(), |folder, name| folder.join(name));
-    let file = folder.with_extension("rs");
-    if file.exists() { file } else { folder.join("mod.rs") }
-}
-
-fn attributes(item: &syn::Item) -> &[syn::Attribute] {
-    match item {
-        syn::Item::Mod(item) => &item.attrs,
-        syn::Item::Use(item) => &item.attrs,
-        syn::Item::Fn(item) => &item.attrs,
-        syn::Item::Impl(item) => &item.attrs,
-        _ => &[],
-    }
-}
-
-fn is_test(attributes: &[syn::Attribute]) -> bool {
-    attributes.iter().any(|attribute| {
-        let syn::Meta::List(list) = &attribute.meta else { return false };
-        let condition = list.tokens.to_string();
-        list.path.is_ident("cfg") && matches!(condition.as_str(), "test" | "doc" | "doctest")
-    })
-}
-
-/// Every identifier in the code of a module, macros included. A re-export counts as a use only if the module uses the
-/// name, too.
-fn words(items: &[syn::Item]) -> BTreeSet<String> {
-    fn collect(tokens: proc_macro2::TokenStream, words: &mut BTreeSet<String>) {
-        for token in tokens {
-            match token {
-                proc_macro2::TokenTree::Ident(word) => _ = words.insert(word.to_string()),
-                proc_macro2::TokenTree::Group(group) => collect(group.stream(), words),
-                _ => {}
-            }
-        }
-    }
-    let mut words = BTreeSet::new();
-    for item in
-        items.iter().filter(|item| !matches!(item, syn::Item::Use(_) | syn::Item::Mod(_)) && !is_test(attributes(item)))
-    {
-        collect(quote::ToTokens::to_token_stream(item), &mut words);
-    }
-    words
-}
-
-fn name_of(item: &syn::Item) -> Option<String> {
-    let name = match item {
-        syn::Item::Const(item) => &item.ident,
-        syn::Item::Enum(item) => &item.ident,
-        syn::Item::Fn(item) => &item.sig.ident,
-        syn::Item::Static(item) => &item.ident,
-        syn::Item::Struct(item) => &item.ident,
-        syn::Item::Trait(item) => &item.ident,
-        syn::Item::Type(item) => &item.ident,
-        _ => return None,
-    };
-    Some(name.to_string())
-}
-
-/// A path from the crate's root. `None` if it leads out of the crate.
-fn absolute(names: &[String], module: &[String]) -> Option<ModulePath> {
-    let mut base = module.to_vec();
-    let mut rest = names;
-    match names.first()?.as_str() {
-        "crate" => {
-            base.clear();
-            rest = &names[1..];
-        }
-        "self" => rest = &names[1..],
-        "super" => {
-            while rest.first().is_some_and(|name| name == "super") {
-                base.pop();
-                rest = &rest[1..];
-            }
-        }
-        _ => return Some(module.iter().chain(names).cloned().collect()),
-    }
-    Some(base.into_iter().chain(rest.iter().cloned()).collect())
-}
-
-fn import(
-    tree: &syn::UseTree,
-    before: Vec<String>,
-    module: &[String],
-    found: &mut Module,
-    is_used: &dyn Fn(&str) -> bool,
-) {
-    let then = |name: &syn::Ident| before.iter().cloned().chain([name.to_string()]).collect::<Vec<_>>();
-    match tree {
-        syn::UseTree::Path(path) => import(&path.tree, then(&path.ident), module, found, is_used),
-        syn::UseTree::Group(group) => {
-            group.items.iter().for_each(|item| import(item, before.clone(), module, found, is_used));
-        }
-        syn::UseTree::Glob(_) => found.globs.extend(absolute(&before, module)),
-        syn::UseTree::Name(name) if name.ident == "self" => {
-            import_one(&before, before.last().cloned(), module, found, is_used)
-        }
-        syn::UseTree::Name(name) => {
-            import_one(&then(&name.ident), Some(name.ident.to_string()), module, found, is_used)
-        }
-        syn::UseTree::Rename(name) => {
-            import_one(&then(&name.ident), Some(name.rename.to_string()), module, found, is_used)
-        }
-    }
-}
-
-fn import_one(
-    names: &[String],
-    name: Option<String>,
-    module: &[String],
-    found: &mut Module,
-    is_used: &dyn Fn(&str) -> bool,
-) {
-    if let (Some(path), Some(name)) = (absolute(names, module), name) {
-        if is_used(&name) {
-            found.paths.insert(path.clone());
-        }
-        found.imports.insert(name, path);
-    }
-}
-
-/// Collects the paths that code uses without a `use`.
-struct Paths<'a> {
-    module: &'a [String],
-    found: &'a mut BTreeSet<ModulePath>,
-}
-
-impl<'ast> Visit<'ast> for Paths<'_> {
-    fn visit_path(&mut self, path: &'ast syn::Path) {
-        let names: Vec<String> = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
-        if names.len() > 1 {
-            self.found.extend(absolute(&names, self.module));
-        }
-        syn::visit::visit_path(self, path);
-    }
-
-    /// `pub(in path)` names a module without using it.
-    fn visit_visibility(&mut self, _: &'ast syn::Visibility) {}
-}
-
-impl Crate {
-    /// The file that defines the target of a path. `None` for items of other crates.
-    fn file_of(&self, path: &[String], depth: usize) -> Option<String> {
-        // Circular imports lead nowhere.
-        if depth > 20 {
-            return None;
-        }
-        let mut at = Vec::new();
-        for (place, name) in path.iter().enumerate() {
-            let module = self.0.get(&at)?;
-            if module.children.contains(name) {
-                at.push(name.clone());
-                continue;
-            }
-            if module.items.contains(name) {
-                return Some(module.file.clone());
-            }
-            let rest = &path[place + 1..];
-            let onwards = |target: &ModulePath| target.iter().chain(rest).cloned().collect::<Vec<_>>();
-            if let Some(target) = module.imports.get(name) {
-                return self.file_of(&onwards(target), depth + 1);
-            }
-            return module.globs.iter().find_map(|glob| {
-                let target: Vec<String> = glob.iter().chain([name]).chain(rest).cloned().collect();
-                self.file_of(&target, depth + 1)
-            });
-        }
-        self.0.get(&at).map(|module| module.file.clone())
-    }
-}
+use crate::module_graph::{Uses, cycles, uses};
+use crate::support::{assert_found_at_least, files_below, module_of, repository_path};
 
 /// The layers of the crate from the bottom up. A module may use only the modules that are listed with it.
 const MAY_USE: &[(&str, &[&str])] = &[
@@ -332,98 +58,131 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("testing", &["elector", "embedded", "error", "lock", "schedule", "shards", "store", "timing", "work"]),
 ];
 
-fn sources() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
-}
-
-/// The module of a file: `lock` for both `lock/handle.rs` and `lock.rs`.
-fn module_of(file: &str) -> &str {
-    file.split(['/', '.']).next().unwrap_or(file)
-}
-
 #[test]
 fn modules_use_only_lower_layers() {
-    let uses = uses(&sources());
+    let mut library = uses(&repository_path("src"));
+    library.remove("lib.rs");
+
     let mut checked = 0;
-    for (file, used) in uses.iter().filter(|(file, _)| *file != "lib.rs") {
-        let own = module_of(file);
-        let (_, allowed) =
-            MAY_USE.iter().find(|(module, _)| *module == own).unwrap_or_else(|| panic!("{own} has no layer"));
-        for other in used.iter().map(|file| module_of(file)).filter(|other| *other != own) {
+    for (file, used_files) in &library {
+        let module = module_of(file);
+        let layer = MAY_USE.iter().find(|(name, _)| *name == module);
+        let (_, allowed) = layer.unwrap_or_else(|| panic!("{module} has no layer"));
+
+        for used in used_files.iter().filter(|used| module_of(used) != module) {
+            assert!(allowed.contains(&module_of(used)), "{file} uses {used}, which is not in a lower layer");
             checked += 1;
-            assert!(allowed.contains(&other), "{file} uses {other}, which is not a lower layer");
         }
     }
-    assert!(checked > 150, "{checked} uses of other modules: does the check still find them?");
+    assert_found_at_least(151, "uses of other modules", checked);
 }
 
-/// The files of the protocol that combine safety and pacing. Every other file outside of `pacing` counts as safety code,
-/// also a new one.
-const USE_PACING: &[&str] = &["campaign", "candidate", "choice", "client", "lock_release", "mod", "pacing"];
+/// The modules of the protocol that may combine safety with pacing, which decides when a client sends its requests.
+/// Every other module of the protocol counts as safety code, including a new one.
+const MAY_USE_PACING: &[&str] = &["campaign", "candidate", "choice", "client", "lock_release", "mod", "pacing"];
 
-/// The uses by which safety code reaches pacing, directly or through a file that uses it.
-fn pacing_in_safety_code(root: &Path) -> Vec<String> {
-    let may_pace = |file: &str| file.strip_prefix("protocol/").map(|file| USE_PACING.contains(&module_of(file)));
-    let safety = uses(root).into_iter().filter(|(file, _)| may_pace(file) == Some(false));
-    let wrong_uses = |(file, used): (String, BTreeSet<String>)| {
-        let pacing = used.into_iter().filter(|other| may_pace(other) == Some(true));
-        pacing.map(move |other| format!("{file} uses {other}"))
-    };
-    safety.flat_map(wrong_uses).collect()
+/// `file` is a path within `src`.
+fn may_use_pacing(file: &str) -> bool {
+    file.strip_prefix("protocol/").is_some_and(|file| MAY_USE_PACING.contains(&module_of(file)))
+}
+
+/// Describes each use by which safety code reaches pacing, directly or through a module that may use pacing.
+fn pacing_in_safety_code(src: &Path) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (file, used_files) in uses(src) {
+        let is_safety_code = file.starts_with("protocol/") && !may_use_pacing(&file);
+        if !is_safety_code {
+            continue;
+        }
+        for used in used_files.iter().filter(|used| may_use_pacing(used)) {
+            violations.push(format!("{file} uses {used}"));
+        }
+    }
+    violations
 }
 
 #[test]
 fn safety_code_uses_no_pacing() {
-    assert_eq!(pacing_in_safety_code(&sources()), [] as [String; 0]);
+    let violations = pacing_in_safety_code(&repository_path("src"));
+
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// Code that could tell an observation what was read could get the proof for any claim from it.
+/// Safety code proves from its observation of a record that a claim is safe. If waiting code could tell the observation
+/// what was read, the waiting code could get that proof for any claim.
 #[test]
 fn waiting_code_reports_no_responses() {
-    let protocol = sources().join("protocol");
-    let is_waiting_code = |file: &PathBuf| {
-        let name = file.strip_prefix(&protocol).unwrap().iter().next().unwrap().to_str().unwrap();
-        name != "mod.rs" && USE_PACING.contains(&name.trim_end_matches(".rs"))
-    };
-    let files: Vec<PathBuf> = crate::files("src/protocol").into_iter().filter(is_waiting_code).collect();
-    assert!(files.len() > 20, "{files:?}");
-    for file in files {
-        let text = fs::read_to_string(&file).unwrap();
-        for input in ["ReceivedAt", ".deleted(", ".restart_wait("] {
-            assert!(!text.contains(input), "{} uses {input}", file.display());
+    let mut checked = 0;
+    for path in files_below("src/protocol") {
+        let file = path.strip_prefix(repository_path("src")).unwrap().to_str().unwrap();
+        if file == "protocol/mod.rs" || !may_use_pacing(file) {
+            continue;
         }
+
+        let text = fs::read_to_string(&path).unwrap();
+        for input_of_observation in ["ReceivedAt", ".deleted(", ".restart_wait("] {
+            assert!(!text.contains(input_of_observation), "{file} uses {input_of_observation}");
+        }
+        checked += 1;
+    }
+    assert_found_at_least(21, "files of waiting code", checked);
+}
+
+/// Tests the check itself. Each case adds one forbidden line to a copy of the real protocol.
+#[test]
+fn pacing_in_safety_code_is_found() {
+    struct Case {
+        file: &'static str,
+        added_line: &'static str,
+        used_file: &'static str,
+    }
+    let cases = [
+        Case { file: "holder.rs", added_line: "use super::pacing::Rank;", used_file: "pacing/urgency.rs" },
+        Case { file: "follower.rs", added_line: "use super::Sockets;", used_file: "pacing/sockets.rs" },
+        Case {
+            file: "term.rs",
+            added_line: "fn f() { crate::protocol::pacing::MOST_PAUSE; }",
+            used_file: "pacing/poll_schedule.rs",
+        },
+        Case { file: "seal.rs", added_line: "use super::candidate::Candidate;", used_file: "candidate.rs" },
+    ];
+
+    let src = tempfile::tempdir().unwrap();
+    fs::write(src.path().join("lib.rs"), "mod protocol;\n").unwrap();
+    for original in files_below("src/protocol") {
+        let copy = src.path().join(original.strip_prefix(repository_path("src")).unwrap());
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(&original, copy).unwrap();
+    }
+
+    for Case { file, added_line, used_file } in cases {
+        let path = src.path().join("protocol").join(file);
+        let original_text = fs::read_to_string(&path).unwrap();
+
+        fs::write(&path, format!("{original_text}{added_line}")).unwrap();
+        let violations = pacing_in_safety_code(src.path());
+        fs::write(&path, original_text).unwrap();
+
+        assert_eq!(violations, [format!("protocol/{file} uses protocol/{used_file}")]);
     }
 }
 
-/// Tests the check, on a copy of the real protocol.
-#[test]
-fn pacing_in_safety_code_is_found() {
-    let root = tempfile::tempdir().unwrap();
-    let copy_of = |file: &Path| root.path().join(file.strip_prefix(sources()).unwrap());
-    fs::write(root.path().join("lib.rs"), "mod protocol;\n").unwrap();
-    for file in crate::files("src/protocol") {
-        fs::create_dir_all(copy_of(&file).parent().unwrap()).unwrap();
-        fs::copy(&file, copy_of(&file)).unwrap();
-    }
-    for (file, line, used) in [
-        ("holder", "use super::pacing::Rank;", "pacing/urgency"),
-        ("follower", "use super::Sockets;", "pacing/sockets"),
-        ("term", "fn f() { crate::protocol::pacing::MOST_PAUSE; }", "pacing/poll_schedule"),
-        ("seal", "use super::candidate::Candidate;", "candidate"),
-    ] {
-        let original = sources().join(format!("protocol/{file}.rs"));
-        fs::write(copy_of(&original), fs::read_to_string(&original).unwrap() + line).unwrap();
-        assert_eq!(pacing_in_safety_code(root.path()), [format!("protocol/{file}.rs uses protocol/{used}.rs")]);
-        fs::copy(&original, copy_of(&original)).unwrap();
-    }
+fn count_uses(uses: &Uses) -> usize {
+    uses.values().map(BTreeSet::len).sum()
+}
+
+#[track_caller]
+fn assert_no_cycles(uses: &Uses) {
+    let cycles = cycles(uses);
+    assert!(cycles.is_empty(), "these files use each other, directly or indirectly: {cycles:?}");
 }
 
 #[test]
 fn no_files_use_each_other() {
-    let uses = uses(&sources());
-    let seen: usize = uses.values().map(BTreeSet::len).sum();
-    assert!(seen > 400, "{seen} uses: does the check still find them?");
-    assert_eq!(circles(&uses), [] as [BTreeSet<String>; 0], "files that use each other, directly or not");
+    let library = uses(&repository_path("src"));
+
+    assert_found_at_least(401, "uses", count_uses(&library));
+    assert_no_cycles(&library);
 }
 
 /// The layers of the command line from the bottom up. A module may use only those of lower rows.
@@ -440,65 +199,84 @@ const CLI_LAYERS: &[&[&str]] = &[
     &["main"],
 ];
 
-fn cli_uses() -> BTreeMap<String, BTreeSet<String>> {
-    let uses = uses(&Path::new(env!("CARGO_MANIFEST_DIR")).join("cli/src"));
-    assert!(uses["commands/run.rs"].contains("supervisor/driver.rs"), "does the check still find uses?");
+fn cli_layer(file: &str) -> usize {
+    let layer = CLI_LAYERS.iter().position(|modules| modules.contains(&module_of(file)));
+    layer.unwrap_or_else(|| panic!("{file} has no layer"))
+}
+
+/// Whether a file of the command line only makes decisions, without input or output.
+fn is_pure(file: &str) -> bool {
+    file.starts_with("supervisor/decide") || ["exit.rs", "broker/promise.rs", "broker/limits.rs"].contains(&file)
+}
+
+fn cli_uses() -> Uses {
+    let uses = uses(&repository_path("cli/src"));
+    assert!(uses["commands/run.rs"].contains("supervisor/driver.rs"), "the check has missed a known use");
     uses
 }
 
 #[test]
 fn command_line_uses_only_lower_layers() {
-    let layer = |file: &str| {
-        CLI_LAYERS
-            .iter()
-            .position(|row| row.contains(&module_of(file)))
-            .unwrap_or_else(|| panic!("{file} has no layer"))
-    };
-    let is_pure = |file: &str| {
-        file.starts_with("supervisor/decide") || ["exit.rs", "broker/promise.rs", "broker/limits.rs"].contains(&file)
-    };
-    for (file, used) in &cli_uses() {
-        for other in used {
-            let is_lower = module_of(other) == module_of(file) || layer(other) < layer(file);
-            assert!(is_lower, "{file} uses {other}, which is not a lower layer");
-            assert!(!is_pure(file) || is_pure(other), "{file} only decides, but uses {other}");
+    for (file, used_files) in &cli_uses() {
+        for used in used_files {
+            if module_of(used) != module_of(file) {
+                assert!(cli_layer(used) < cli_layer(file), "{file} uses {used}, which is not in a lower layer");
+            }
+            if is_pure(file) {
+                assert!(is_pure(used), "{file} must be pure, but uses {used}");
+            }
         }
     }
 }
 
 #[test]
 fn no_files_of_command_line_use_each_other() {
-    assert_eq!(circles(&cli_uses()), [] as [BTreeSet<String>; 0], "files that use each other, directly or not");
+    assert_no_cycles(&cli_uses());
+}
+
+/// The folder of the crate root of the simulator, and of each test suite, benchmark and example that has a folder.
+fn test_programs() -> Vec<PathBuf> {
+    let mut programs = vec![repository_path("sim/src"), repository_path("sim/tables/src")];
+    for parent in ["tests", "benches", "examples", "cli/tests", "cli/benches"] {
+        for entry in fs::read_dir(repository_path(parent)).unwrap() {
+            let path = entry.unwrap().path();
+            for folder in [path.join("src"), path] {
+                if folder.join("main.rs").exists() || folder.join("lib.rs").exists() {
+                    programs.push(folder);
+                }
+            }
+        }
+    }
+    programs
 }
 
 #[test]
 fn no_files_of_test_programs_use_each_other() {
-    let folders = |parent: &str| {
-        let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(parent)).unwrap();
-        let folders = entries.map(|entry| entry.unwrap().path()).flat_map(|folder| [folder.join("src"), folder]);
-        folders.filter(|folder| folder.join("main.rs").exists() || folder.join("lib.rs").exists())
-    };
-    let sim = ["sim/src", "sim/tables/src"].map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
-    let parents = ["tests", "benches", "examples", "cli/tests", "cli/benches"];
-    let (mut seen, mut found) = (0, Vec::new());
-    for root in parents.into_iter().flat_map(folders).chain(sim) {
-        let uses = uses(&root);
-        seen += uses.values().map(BTreeSet::len).sum::<usize>();
-        found.extend(circles(&uses).into_iter().map(|circle| (root.clone(), circle)));
+    let mut use_count = 0;
+    let mut found = Vec::new();
+    for program in test_programs() {
+        let uses = uses(&program);
+        use_count += count_uses(&uses);
+        for cycle in cycles(&uses) {
+            found.push(format!("{}: {cycle:?}", program.display()));
+        }
     }
-    assert!(seen > 200, "{seen} uses: does the check still find them?");
-    assert_eq!(found, [], "files that use each other, directly or not");
+
+    assert_found_at_least(201, "uses", use_count);
+    assert!(found.is_empty(), "these files use each other, directly or indirectly: {found:#?}");
 }
 
-/// Tests the check: two files use each other, one of them through a name that their parent re-exports.
+/// Tests the check itself. `a.rs` uses `b.rs` through a name that their parent re-exports.
 #[test]
 fn a_circle_through_a_re_export_is_found() {
-    let root = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(root.path().join(name), text).unwrap();
+    let src = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(src.path().join(name), text).unwrap();
     write("lib.rs", "mod a;\nmod b;\npub use b::B;\n");
     write("a.rs", "use crate::B;\npub struct A(B);\n");
+
     write("b.rs", "pub struct B;\nimpl B { fn f() { let _ = crate::a::A; } }\n");
-    assert_eq!(circles(&uses(root.path())).len(), 1);
+    assert_eq!(cycles(&uses(src.path())).len(), 1);
+
     write("b.rs", "pub struct B;\n");
-    assert_eq!(circles(&uses(root.path())).len(), 0);
+    assert_no_cycles(&uses(src.path()));
 }

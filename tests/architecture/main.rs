@@ -1,190 +1,181 @@
-//! Rules that the compiler does not check: which module may use which, and where some APIs may appear.
+//! Rules that the compiler does not check: which module may use which, where some APIs may appear, and that the manual
+//! agrees with the code.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
 mod futures;
 mod layers;
+mod module_graph;
 mod observability;
+mod support;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynamo_elector::Timing;
+use support::{after, assert_found_at_least, before, code_spans, library_sources, module_of, read, table_rows};
 
-/// All files below a folder of the package.
-fn files(folder: &str) -> Vec<PathBuf> {
-    fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
-        for entry in fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() { walk(&path, found) } else { found.push(path) }
-        }
+/// Checks that `forbidden` appears in the file's code only in comments. `rule` explains a failure.
+#[track_caller]
+fn assert_unused(file: &str, code: &str, forbidden: &str, rule: &str) {
+    for line in code.lines().map(str::trim_start) {
+        let is_use = !line.starts_with("//") && line.contains(forbidden);
+        assert!(!is_use, "{rule}, but {file} has `{forbidden}` in: {line}");
     }
-    let mut found = Vec::new();
-    walk(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut found);
-    found
-}
-
-/// All sources below `src`, without their unit tests and fuzz targets.
-fn sources() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let read = |path: PathBuf| {
-        let text = fs::read_to_string(&path).unwrap();
-        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default().to_owned();
-        (path.strip_prefix(&root).unwrap().display().to_string(), code)
-    };
-    let is_test = |path: &PathBuf| path.iter().any(|part| part == "fuzz" || part == "fuzz.rs");
-    files("src").into_iter().filter(|path| !is_test(path)).map(read).collect()
-}
-
-/// The module of a file: `lock` for both `lock/handle.rs` and `lock.rs`.
-fn module_of(file: &str) -> &str {
-    file.split(['/', '.']).next().unwrap_or(file)
 }
 
 /// The protocol is pure: no clock, no randomness, no async, no network, no logging, no I/O.
 #[test]
 fn protocol_module_is_pure() {
-    let mut files = 0;
-    for (file, code) in sources().into_iter().filter(|(file, _)| module_of(file) == "protocol") {
-        files += 1;
-        for word in [
-            "tokio",
-            "async ",
-            "aws_",
-            "Instant",
-            "SystemTime",
-            "getrandom",
-            "tracing",
-            "metrics::",
-            "std::io",
-            "std::net",
-        ] {
-            let used = code.lines().find(|line| !line.trim_start().starts_with("//") && line.contains(word));
-            assert!(used.is_none(), "{file}: {used:?}");
+    const IMPURE: [&str; 10] = [
+        "tokio",
+        "async ",
+        "aws_",
+        "Instant",
+        "SystemTime",
+        "getrandom",
+        "tracing",
+        "metrics::",
+        "std::io",
+        "std::net",
+    ];
+    let mut sources = library_sources();
+    sources.retain(|file, _| module_of(file) == "protocol");
+    assert_found_at_least(5, "files of the protocol", sources.len());
+
+    for (file, code) in &sources {
+        for word in IMPURE {
+            assert_unused(file, code, word, "the protocol must be pure");
         }
     }
-    assert!(files >= 5, "{files} files");
 }
 
-/// R6: a fencing token is SET, never ADDed. R10: recorders and subscribers are user code. Only the telemetry thread may
-/// call them, and builders and `run`, which run on the user's runtime.
 #[test]
 fn restricted_apis_are_used_only_where_allowed() {
-    for (file, code) in sources() {
-        let has = |word: &str| code.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(word));
-        assert!(!has("\"ADD "), "{file} uses ADD");
-        let exceptions = ["lock/builder.rs", "lease/keeper.rs"];
-        if module_of(&file) != "telemetry" && !exceptions.contains(&file.as_str()) {
-            assert!(!has("tracing::"), "{file} traces on the keeper");
-            assert!(!has("metrics::"), "{file} records metrics on the keeper");
+    let sources = library_sources();
+
+    for (file, code) in &sources {
+        let file = file.as_str();
+        let module = module_of(file);
+
+        // R6: an ADD that is applied twice would raise the fencing token twice.
+        assert_unused(file, code, "\"ADD ", "a fencing token must be written with SET");
+
+        // R10: recorders and subscribers are user code, which must not run on the keeper thread. The builder runs on
+        // the user's runtime, and the keeper names `tracing` only to switch tracing off.
+        if module != "telemetry" && !["lock/builder.rs", "lease/keeper.rs"].contains(&file) {
+            assert_unused(file, code, "tracing::", "only the telemetry thread may trace");
+            assert_unused(file, code, "metrics::", "only the telemetry thread may record metrics");
         }
-        if module_of(&file) != "clock" {
-            // Schedules, checkpoints and records have times of people in their API.
-            let wall_clock = if module_of(&file) == "schedule"
-                || ["shards/admin.rs", "store/format/record.rs"].contains(&file.as_str())
-            {
-                "SystemTime::now"
-            } else {
-                "SystemTime"
-            };
-            assert!(!has(wall_clock) && !has("std::time::Instant"), "{file} reads a clock without the module `clock`");
+
+        if module != "clock" {
+            // Schedules, checkpoints and records have wall-clock times in their API, so their files may name the type.
+            let may_name_type = module == "schedule" || ["shards/admin.rs", "store/format/record.rs"].contains(&file);
+            let wall_clock = if may_name_type { "SystemTime::now" } else { "SystemTime" };
+            assert_unused(file, code, wall_clock, "only the module `clock` may read a clock");
+            assert_unused(file, code, "std::time::Instant", "only the module `clock` may read a clock");
         }
     }
-    // R9: on Linux only this clock counts suspended time. Only a real suspend would show the difference, so the source
-    // is checked.
-    let clock = &sources().into_iter().find(|(file, _)| file == "clock.rs").unwrap().1;
-    assert!(clock.contains("clock_gettime(rustix::time::ClockId::Boottime)"), "the clock is not CLOCK_BOOTTIME");
-    let keeper = &sources().into_iter().find(|(file, _)| file == "lease/keeper.rs").unwrap().1;
-    let used: Vec<&str> = keeper.lines().filter(|line| line.contains("tracing::")).collect();
-    assert!(used.iter().all(|line| line.contains("NoSubscriber")), "{used:?}");
+
+    // R9: on Linux only CLOCK_BOOTTIME counts suspended time. Only a real suspend would show the difference, so the
+    // test checks the source.
+    let reads_boottime = sources["clock.rs"].contains("clock_gettime(rustix::time::ClockId::Boottime)");
+    assert!(reads_boottime, "the clock is not CLOCK_BOOTTIME");
+
+    for line in sources["lease/keeper.rs"].lines().filter(|line| line.contains("tracing::")) {
+        assert!(line.contains("NoSubscriber"), "the keeper may only switch tracing off, but has: {line}");
+    }
 }
 
-/// The rows of all tables of a document, as cells.
-fn rows(document: &str) -> Vec<Vec<String>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(document);
-    let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let is_row = |line: &&str| line.starts_with('|') && !line.contains("| ---");
-    let cells = |line: &str| line.trim_matches('|').split(" | ").map(|cell| cell.trim().to_owned()).collect();
-    text.lines().filter(is_row).map(cells).collect()
-}
-
-/// The parts of a text between backticks.
-fn quoted(cell: &str) -> Vec<&str> {
-    cell.split('`').skip(1).step_by(2).collect()
-}
-
-/// A reader who moves between README, guide and API reference meets one first program.
+/// A reader who moves between the README and the API reference meets the same first program.
 #[test]
 fn front_pages_open_with_the_same_program() {
-    let first_program = |page: &str| {
-        let (_, block) = page.split_once("```rust").unwrap();
-        block.split_once("\n```").unwrap().0.to_owned()
-    };
-    let reference = include_str!("../../src/lib.rs").replace("\n//! ", "\n").replace("\n//!", "\n");
-    let readme = first_program(include_str!("../../README.md"));
-    assert_eq!(first_program(&reference), readme, "src/lib.rs");
+    let readme = read("README.md");
+    let reference = read("src/lib.rs").replace("\n//! ", "\n").replace("\n//!", "\n");
+
+    let program_of_readme = before(after(&readme, "```rust"), "\n```");
+    let program_of_reference = before(after(&reference, "```rust"), "\n```");
+
+    assert_eq!(program_of_reference, program_of_readme, "src/lib.rs differs from README.md");
 }
 
-/// Without `run_until`, an early return ends the process before the lease is released. So a program that starts a service
-/// goes straight on to wait for its end.
+/// Without `run_until`, an early return ends the process before the lease is released. So a program that starts a
+/// service must immediately wait for the service's end.
 #[test]
 fn programs_of_the_guide_release_on_every_path() {
-    let guide = include_str!("../../docs/guide.md");
+    let guide = read("docs/guide.md");
     let programs: Vec<&str> = guide.split("```").filter(|block| block.contains("Elector::builder(")).collect();
-    assert!(programs.len() >= 2, "{programs:?}");
+    assert_found_at_least(2, "programs", programs.len());
+
     for program in programs {
         if program.contains(".start()") {
-            let (_, after_start) = program.split_once(".shutdown_on_signal()?;\n").expect(program);
-            assert!(after_start.trim_start().starts_with("service.join().await"), "{program}");
+            let after_start = after(program, ".shutdown_on_signal()?;\n").trim_start();
+            assert!(after_start.starts_with("service.join().await"), "{program}");
         } else {
             assert!(program.contains(".run_until"), "{program}");
         }
     }
 }
 
-/// The migration guide mentions every name that the other clients export. The lists come from the sources of these
-/// versions.
+/// The migration guide mentions every name that the Go client and the Java client export. The lists of names were
+/// extracted from the sources of the versions in their file names.
 #[test]
 fn migration_guide_covers_all_exported_symbols() {
-    let code = quoted(include_str!("../../docs/migrating.md"));
-    let words: Vec<&str> = code.iter().flat_map(|code| code.split(|c: char| !c.is_alphanumeric())).collect();
-    let go = include_str!("../interop/symbols/dynamolock-v5.0.0.txt").lines();
-    let symbols = go.chain(include_str!("../interop/symbols/dynamodb-lock-client-1.4.0.txt").lines());
-    let missing: Vec<&str> = symbols.filter(|symbol| !words.contains(&symbol.rsplit('.').next().unwrap())).collect();
+    let guide = read("docs/migrating.md");
+    let spans = code_spans(&guide);
+    let mentioned: BTreeSet<&str> = spans.iter().flat_map(|span| span.split(|c: char| !c.is_alphanumeric())).collect();
+    let go_symbols = include_str!("../interop/symbols/dynamolock-v5.0.0.txt");
+    let java_symbols = include_str!("../interop/symbols/dynamodb-lock-client-1.4.0.txt");
+
+    // A symbol is `Name` or `Type.member`.
+    let is_mentioned = |symbol: &str| mentioned.contains(symbol.rsplit('.').next().unwrap());
+    let missing: Vec<&str> =
+        go_symbols.lines().chain(java_symbols.lines()).filter(|symbol| !is_mentioned(symbol)).collect();
+
     assert!(missing.is_empty(), "docs/migrating.md does not mention {missing:?}");
 }
 
-/// Rust items are the paths in the guide's text, and all names in its columns "Rust".
+/// The item that a line of `docs/public-api.txt` declares, such as `LockClient::builder`. It is the line's first path.
+fn declared_item(line: &str) -> Option<String> {
+    let (_, declaration) = line.split_once("pub ")?;
+    let (_, rest) = declaration.split_once("dynamo_elector::")?;
+    let rest = rest.trim_start_matches("schedule::").replace("<'_>", "").replace("<'a>", "");
+    let path = rest.split(['(', '<', ' ']).next()?;
+    Some(path.trim_end_matches(':').to_owned())
+}
+
+/// The guide names Rust items in the last column of its tables, and as paths with `::` in its prose.
 #[test]
 fn migration_guide_names_only_public_items() {
-    let guide = include_str!("../../docs/migrating.md");
-    let tables = guide.split("\n\n").filter(|block| block.contains("| Rust |\n"));
-    let cells = tables.flat_map(str::lines).map(|row| row.rsplit('|').nth(1).unwrap());
-    let paths = guide.split("```").step_by(2).flat_map(quoted).filter(|code| code.contains("::"));
-    let named: Vec<&str> = cells.flat_map(quoted).chain(paths).collect();
-    assert!(named.contains(&"LockClientBuilder"), "the columns were not found");
+    let guide = read("docs/migrating.md");
+    let mut named = Vec::new();
+    for table in guide.split("\n\n").filter(|block| block.contains("| Rust |\n")) {
+        for row in table.lines() {
+            let last_cell = row.rsplit('|').nth(1).unwrap();
+            named.extend(code_spans(last_cell));
+        }
+    }
+    for prose in guide.split("```").step_by(2) {
+        named.extend(code_spans(prose).into_iter().filter(|span| span.contains("::")));
+    }
+    assert!(named.contains(&"LockClientBuilder"), "the check did not find the columns named Rust");
 
-    // The first path of a line is the item that it declares.
-    let declared = include_str!("../../docs/public-api.txt").lines().filter_map(|line| {
-        let (_, path) = line.split_once("pub ")?.1.split_once("dynamo_elector::")?;
-        let path = path.trim_start_matches("schedule::").replace("<'_>", "").replace("<'a>", "");
-        path.split(['(', '<', ' ']).next().map(|path| path.trim_end_matches(':').to_owned())
-    });
-    let public: Vec<String> = declared.collect();
-    let unknown: Vec<_> = named.iter().filter(|name| !public.iter().any(|item| item == *name)).collect();
+    let public: BTreeSet<String> = read("docs/public-api.txt").lines().filter_map(declared_item).collect();
+    let unknown: Vec<&str> = named.into_iter().filter(|name| !public.contains(*name)).collect();
+
     assert!(unknown.is_empty(), "docs/migrating.md names {unknown:?}, which docs/public-api.txt does not list");
 }
 
-/// `tests/behaviour/elector/end_reasons.rs` has a test for each reason, named after it, which checks who is notified and when.
+/// `tests/behaviour/elector/end_reasons.rs` must have a test for each reason, which is named after the reason.
 #[test]
 fn every_end_reason_has_test() {
-    let reasons = sources().into_iter().find(|(file, _)| file == "protocol/end_reason.rs").unwrap().1;
-    let texts = reasons.split("impl EndReason {").nth(1).unwrap().split("pub fn as_str(self)").nth(1).unwrap();
-    let texts: Vec<&str> = texts.split("\n    }\n").next().unwrap().split('"').skip(1).step_by(2).collect();
-    assert!(texts.len() >= 16, "{texts:?}");
-    let tests = include_str!("../behaviour/elector/end_reasons.rs");
-    for reason in texts {
+    let code = read("src/protocol/end_reason.rs");
+    let as_str = before(after(after(&code, "impl EndReason {"), "pub fn as_str(self)"), "\n    }\n");
+    let reasons: Vec<&str> = as_str.split('"').skip(1).step_by(2).collect();
+    assert_found_at_least(16, "end reasons", reasons.len());
+
+    let tests = read("tests/behaviour/elector/end_reasons.rs");
+    for reason in reasons {
         assert!(tests.contains(&format!("\nasync fn {reason}() {{")), "no test provokes {reason}");
     }
 }
@@ -192,61 +183,64 @@ fn every_end_reason_has_test() {
 /// Users may share handles between threads.
 #[test]
 fn handles_are_send_and_sync() {
-    fn both<T: Send + Sync>() {}
-    both::<dynamo_elector::LockClient>();
-    both::<dynamo_elector::Lock>();
-    both::<dynamo_elector::Elector>();
-    both::<dynamo_elector::Leadership>();
-    both::<dynamo_elector::LeadershipView>();
-    both::<dynamo_elector::Fence>();
-    both::<dynamo_elector::FenceCondition>();
-    both::<dynamo_elector::Status>();
-    both::<dynamo_elector::Error>();
+    fn assert_send_and_sync<T: Send + Sync>() {}
+
+    assert_send_and_sync::<dynamo_elector::LockClient>();
+    assert_send_and_sync::<dynamo_elector::Lock>();
+    assert_send_and_sync::<dynamo_elector::Elector>();
+    assert_send_and_sync::<dynamo_elector::Leadership>();
+    assert_send_and_sync::<dynamo_elector::LeadershipView>();
+    assert_send_and_sync::<dynamo_elector::Fence>();
+    assert_send_and_sync::<dynamo_elector::FenceCondition>();
+    assert_send_and_sync::<dynamo_elector::Status>();
+    assert_send_and_sync::<dynamo_elector::Error>();
 }
 
-/// The profiles, by their names in the documentation's tables.
-fn profiles() -> [(&'static str, Timing); 4] {
-    [
+/// The notice of a handoff lasts until shortly after the next heartbeat or poll, but no longer than the default limit.
+/// The manual rounds it up to tenths of a second.
+fn documented_notice(timing: Timing) -> Duration {
+    let default_limit = (timing.heartbeat() * 2).min(Duration::from_secs(5));
+    let notice = timing.heartbeat().max(timing.poll()) + Duration::from_millis(250);
+    let millis = u64::try_from(notice.min(default_limit).as_millis()).unwrap();
+    Duration::from_millis(millis.next_multiple_of(100))
+}
+
+/// The manual's table of grace periods has a row for each profile, with the numbers of the code.
+#[test]
+fn documented_grace_periods_match_code() {
+    let builder = read("src/elector/builder.rs");
+    let drain_seconds = before(after(&builder, "const DRAIN_TIMEOUT: Duration = Duration::from_secs("), ")");
+    let drain = Duration::from_secs(drain_seconds.parse().unwrap());
+    let rows = table_rows("docs/rust-services.md");
+    let profiles = [
         ("`economy()`", Timing::economy()),
         ("`default()`", Timing::default()),
         ("`fast()`", Timing::fast()),
         ("`aggressive()`", Timing::aggressive()),
-    ]
-}
+    ];
 
-/// The table of grace periods shows the numbers of the code.
-#[test]
-fn documented_grace_periods_match_code() {
-    let builder = sources().into_iter().find(|(file, _)| file == "elector/builder.rs").unwrap().1;
-    let drain = builder.split("const DRAIN_TIMEOUT: Duration = Duration::from_secs(").nth(1).unwrap();
-    let drain = Duration::from_secs(drain.split(')').next().unwrap().parse().unwrap());
-    let seconds = |time: Duration| format!("{} s", time.as_secs_f64());
-    let rows = rows("rust-services.md");
-    for (profile, timing) in profiles() {
-        let row = rows.iter().find(|row| row[0] == profile).unwrap_or_else(|| panic!("no row of {profile}"));
-        // The notice lasts until shortly after the next heartbeat or poll, and at most as long as the default limit.
-        let default_limit = (timing.heartbeat() * 2).min(Duration::from_secs(5));
-        let notice = timing.heartbeat().max(timing.poll()) + Duration::from_millis(250);
-        // Rounded up to tenths of a second.
-        let tenths = u64::try_from(notice.min(default_limit).as_millis().div_ceil(100)).unwrap();
-        let notice = Duration::from_millis(tenths * 100);
-        let grace = notice + drain + timing.operation_timeout();
-        let expected =
-            [profile.to_owned(), seconds(notice), seconds(drain), seconds(timing.operation_timeout()), seconds(grace)];
-        assert_eq!(row.as_slice(), expected);
+    for (profile, timing) in profiles {
+        let notice = documented_notice(timing);
+        let release = timing.operation_timeout();
+        let grace_period = notice + drain + release;
+        let expected = [notice, drain, release, grace_period].map(|time| format!("{} s", time.as_secs_f64()));
+
+        let row = rows.iter().find(|row| row[0] == profile).unwrap_or_else(|| panic!("{profile} has no row"));
+        assert_eq!(row[1..], expected, "the row of {profile}");
     }
 }
 
-/// The documentation lists exactly the attributes that the code writes.
+/// The description of the record lists exactly the attributes that the code writes, in the same order.
 #[test]
 fn documented_attributes_match_code() {
-    let record = sources().into_iter().find(|(file, _)| file == "store/format/attribute.rs").unwrap().1;
-    let constants = record.split("ALL:").next().unwrap();
-    let constants = constants.lines().filter(|line| line.contains(" const "));
+    let code = read("src/store/format/attribute.rs");
+    let constants = before(&code, "ALL:").lines().filter(|line| line.contains(" const "));
     let written: Vec<&str> = constants.filter_map(|line| line.split('"').nth(1)).collect();
-    let rows = rows("internals/wire.md");
-    // Tables with two columns describe the JSON in an attribute.
-    let attributes = rows.iter().filter(|row| row.len() > 2);
-    let documented: Vec<&str> = attributes.filter_map(|row| row[0].strip_prefix('`')?.strip_suffix('`')).collect();
+
+    // The tables with two columns describe the JSON within an attribute.
+    let rows = table_rows("docs/internals/wire.md");
+    let attribute_rows = rows.iter().filter(|row| row.len() > 2);
+    let documented: Vec<&str> = attribute_rows.filter_map(|row| row[0].strip_prefix('`')?.strip_suffix('`')).collect();
+
     assert_eq!(documented, written);
 }

@@ -1,185 +1,270 @@
-//! The dashboard, the alerts and their document name only existing metrics, and the document names all of them.
+//! The dashboard, the alerts and the manual name only existing metrics, and the manual names all metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 
-use crate::{quoted, rows, sources};
+use serde_json::Value;
 
-fn text(path: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
-}
+use crate::support::{
+    after, assert_found_at_least, before, code_spans, files_below, library_sources, read, table_rows,
+};
 
+const ALERTS: &str = "observability/alerts.yml";
+/// Every series has these labels, which Prometheus or the library adds.
+const COMMON_LABELS: [&str; 4] = ["job", "namespace", "instance", "table"];
+/// The values of these labels come from the user or from Prometheus, so the library's code does not contain them.
+const LABELS_WITH_FREE_VALUES: [&str; 6] = ["name", "job_name", "job", "namespace", "instance", "le"];
+
+/// The text of all files that test the alerts.
 fn alert_tests() -> String {
-    ["alerts_test", "alerts_hour_test", "alerts_day_test"]
-        .map(|file| text(&format!("observability/{file}.yml")))
-        .concat()
+    let files = ["alerts_test", "alerts_hour_test", "alerts_day_test"];
+    files.map(|file| read(&format!("observability/{file}.yml"))).concat()
 }
 
-/// A metric as `src/telemetry/catalog.rs` defines it.
+fn is_word_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '_'
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|character| !is_word_character(character)).filter(|word| !word.is_empty())
+}
+
+/// Returns the first word of a text and all that follows the word.
+fn next_word(text: &str) -> Option<(&str, &str)> {
+    let text = &text[text.find(is_word_character)?..];
+    let end = text.find(|character| !is_word_character(character)).unwrap_or(text.len());
+    Some(text.split_at(end))
+}
+
+fn is_library_metric(name: &str) -> bool {
+    ["leader_election_", "dynamodb_locks_", "scheduled_job_"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn is_command_line_metric(name: &str) -> bool {
+    name.starts_with("crontab_") || name.starts_with("sidecar_")
+}
+
+#[derive(Debug, PartialEq, Eq)]
 struct Metric {
+    /// `counter`, `gauge` or `histogram`.
     kind: String,
     labels: BTreeSet<String>,
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !(c.is_alphanumeric() || c == '_')).filter(|word| !word.is_empty())
-}
+/// The metrics that `src/telemetry/catalog.rs` defines, by name.
+fn library_metrics() -> BTreeMap<String, Metric> {
+    let code = read("src/telemetry/catalog.rs");
+    let mut metrics = BTreeMap::new();
 
-fn metrics() -> BTreeMap<String, Metric> {
-    let code = text("src/telemetry/catalog.rs");
-    let rows = code.split("\ncatalog! {\n").nth(1).unwrap().split("\n}\n").next().unwrap().lines();
-    let metrics: BTreeMap<_, _> = rows
-        .map(|row| {
-            let (head, rest) = row.split_once('[').unwrap();
-            let (labels, _) = rest.split_once(']').unwrap();
-            let kind = words(head).nth(1).unwrap().to_lowercase();
-            // The part after `=` lists the label's values.
-            let labels = labels.split(';').filter_map(|label| words(label).next());
-            // Each job belongs to an election.
-            let election = labels.clone().any(|label| label == "job_name").then_some("name");
-            let labels = labels.chain(election).map(str::to_owned).collect();
-            (head.split('"').nth(1).unwrap().to_owned(), Metric { kind, labels })
-        })
-        .collect();
-    assert!(metrics.len() >= 35, "{} metrics: does the check still find them?", metrics.len());
+    // A row begins like this: `CONSTANT: Kind "name" [label; label = values]`.
+    for row in before(after(&code, "\ncatalog! {\n"), "\n}\n").lines() {
+        let kind = words(row).nth(1).unwrap().to_lowercase();
+        let name = before(after(row, "\""), "\"");
+        let declarations = before(after(row, "["), "]").split(';');
+        let mut labels: BTreeSet<String> =
+            declarations.filter_map(|label| words(label).next()).map(str::to_owned).collect();
+        // Each job belongs to an election, whose name the library adds.
+        if labels.contains("job_name") {
+            labels.insert("name".to_owned());
+        }
+        metrics.insert(name.to_owned(), Metric { kind, labels });
+    }
+
+    assert_found_at_least(35, "metrics of the library", metrics.len());
     metrics
 }
 
-/// Checks each metric in `text`, with the labels that select and group it. Returns how many metrics it found.
-fn check_metrics(place: &str, text: &str, metrics: &BTreeMap<String, Metric>, queries_only: bool) -> usize {
-    let sources: String = sources().into_iter().map(|(_, code)| code).collect();
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let (mut at, mut named, mut grouped) = (0, 0, Vec::new());
-    while let Some(start) = text[at..].find(is_word).map(|offset| at + offset) {
-        let end = text[start..].find(|c| !is_word(c)).map_or(text.len(), |offset| start + offset);
-        let (word, rest) = (&text[start..end], &text[end..]);
-        at = end;
-        if word == "by" && rest.starts_with(" (") {
-            grouped = words(rest[2..].split(')').next().unwrap()).collect();
-        }
-        // The catalog does not know the labels of these series.
-        if is_of_program(word) || word == "ALERTS" {
-            grouped.clear();
-        }
-        if !is_of_library(word) {
-            continue;
-        }
-        named += 1;
-        let base = ["_bucket", "_sum", "_count"].iter().find_map(|end| word.strip_suffix(end));
-        let name = base.filter(|base| metrics.contains_key(*base)).unwrap_or(word);
-        let metric = metrics.get(name).unwrap_or_else(|| panic!("{place} names {word}, which does not exist"));
-        let of_histogram = metric.kind == "histogram";
-        assert!(of_histogram || name == word, "{place}: {word}, but {name} is no histogram");
-        assert!(!queries_only || !of_histogram || name != word, "{place}: {word} is scraped in parts only");
-        let selector = rest.strip_prefix('{').and_then(|rest| rest.split('}').next()).unwrap_or_default();
-        let chosen = selector.split(", ").filter(|part| !part.starts_with("table"));
-        let chosen = chosen.filter_map(|part| part.split_once('='));
-        for (label, values) in chosen.clone() {
-            let values = values.trim_matches(['=', '~', '"']);
-            let known = |value: &str| sources.contains(&format!("\"{value}\""));
-            let free = ["name", "job_name", "job", "namespace", "instance", "le"].contains(&label);
-            assert!(free || values.split('|').all(known), "{place}: {word} never has {label} {values}");
-        }
-        for label in chosen.map(|(label, _)| label).chain(grouped.drain(..)) {
-            let is_on_all = ["job", "namespace", "instance", "table"].contains(&label);
-            let added = is_on_all || (label == "le" && word.ends_with("_bucket"));
-            assert!(added || metric.labels.contains(label), "{place}: {word} has no label {label}");
+/// The command line has no catalog, so this function collects the string literals that are such a metric's name.
+fn command_line_metrics() -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for path in files_below("cli/src") {
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let code = fs::read_to_string(path).unwrap();
+            let is_name = |text: &&str| is_command_line_metric(text) && text.chars().all(is_word_character);
+            names.extend(code.split('"').filter(is_name).map(str::to_owned));
         }
     }
-    named
+
+    assert_found_at_least(6, "metrics of the command line", names.len());
+    names
 }
 
-/// Collects all texts with this field name, at any depth.
-fn collect(json: &serde_json::Value, name: &str, found: &mut Vec<String>) {
-    match json {
-        serde_json::Value::Object(fields) => {
-            found.extend(fields.get(name).and_then(|value| value.as_str()).map(str::to_owned));
-            fields.values().for_each(|value| collect(value, name, found));
+/// The kind of text in which metrics are checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TextKind {
+    /// A query must name a histogram with one of the suffixes `_bucket`, `_sum` and `_count`.
+    Queries,
+    /// A page may also name a histogram as a whole.
+    Page,
+}
+
+/// Checks the library's metrics that a text names.
+struct MetricChecker {
+    metrics: BTreeMap<String, Metric>,
+    /// All code of the library, which has each possible value of a label as a string literal.
+    code: String,
+}
+
+impl MetricChecker {
+    fn new() -> Self {
+        Self { metrics: library_metrics(), code: library_sources().into_values().collect() }
+    }
+
+    /// Checks each series in `text`, with the labels that select and group it. `place` names the text in a failure.
+    /// Returns the number of series.
+    fn check(&self, place: &str, text: &str, kind: TextKind) -> usize {
+        let mut series_count = 0;
+        // The labels of the latest `by (…)`, which apply to the next series.
+        let mut grouping_labels = Vec::new();
+        let mut rest = text;
+
+        while let Some((word, after_word)) = next_word(rest) {
+            rest = after_word;
+            if word == "by" && rest.starts_with(" (") {
+                grouping_labels = words(before(rest, ")")).collect();
+            } else if is_command_line_metric(word) || word == "ALERTS" {
+                // The catalog does not know the labels of these series.
+                grouping_labels.clear();
+            } else if is_library_metric(word) {
+                let metric = self.metric_of_series(place, word, kind);
+                let selector = rest.strip_prefix('{').map_or("", |rest| before(rest, "}"));
+                self.check_selector(place, word, metric, selector);
+                for label in grouping_labels.drain(..) {
+                    assert_has_label(place, word, metric, label);
+                }
+                series_count += 1;
+            }
         }
-        serde_json::Value::Array(values) => values.iter().for_each(|value| collect(value, name, found)),
-        _ => {}
+        series_count
+    }
+
+    fn metric_of_series(&self, place: &str, series: &str, kind: TextKind) -> &Metric {
+        let without_suffix = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| series.strip_suffix(suffix));
+        if let Some(metric) = without_suffix.and_then(|name| self.metrics.get(name)) {
+            assert_eq!(metric.kind, "histogram", "{place} names {series}, which only a histogram has");
+            return metric;
+        }
+
+        let metric = self.metrics.get(series).unwrap_or_else(|| panic!("{place} names {series}, which does not exist"));
+        if kind == TextKind::Queries {
+            assert_ne!(metric.kind, "histogram", "{place} queries {series} without a suffix");
+        }
+        metric
+    }
+
+    /// `selector` is the text between the braces that follow the series, such as `name="e", reason=~"a|b"`.
+    fn check_selector(&self, place: &str, series: &str, metric: &Metric, selector: &str) {
+        for matcher in selector.split(", ").filter(|matcher| !matcher.starts_with("table")) {
+            let Some((label, values)) = matcher.split_once('=') else { continue };
+            assert_has_label(place, series, metric, label);
+            if LABELS_WITH_FREE_VALUES.contains(&label) {
+                continue;
+            }
+
+            for value in values.trim_matches(['=', '~', '"']).split('|') {
+                assert!(self.code.contains(&format!("\"{value}\"")), "{place}: {series} never has {label}={value}");
+            }
+        }
+    }
+}
+
+#[track_caller]
+fn assert_has_label(place: &str, series: &str, metric: &Metric, label: &str) {
+    let is_bucket_bound = label == "le" && series.ends_with("_bucket");
+    let has_label = metric.labels.contains(label) || COMMON_LABELS.contains(&label) || is_bucket_bound;
+    assert!(has_label, "{place}: {series} has no label {label}");
+}
+
+/// The queries of a Grafana dashboard, which are the fields `expr` and `query` at any depth.
+fn queries_in(json: &Value) -> Vec<&str> {
+    match json {
+        Value::Object(fields) => {
+            let own = ["expr", "query"].into_iter().filter_map(|name| fields.get(name)?.as_str());
+            own.chain(fields.values().flat_map(queries_in)).collect()
+        }
+        Value::Array(values) => values.iter().flat_map(queries_in).collect(),
+        _ => Vec::new(),
     }
 }
 
 #[test]
 fn dashboard_alerts_and_docs_use_existing_metrics() {
-    let metrics = metrics();
-    let (mut queries, json) = (Vec::new(), serde_json::from_str(&text("observability/dashboard.json")).unwrap());
-    ["expr", "query"].iter().for_each(|name| collect(&json, name, &mut queries));
-    let shown: usize = queries.iter().map(|query| check_metrics("the dashboard", query, &metrics, true)).sum();
-    assert!(shown >= 52, "{shown} metrics in the dashboard: does the check still find them?");
-    let unseen: Vec<_> =
-        metrics.keys().filter(|name| !queries.iter().any(|query| query.contains(name.as_str()))).collect();
-    assert!(unseen.is_empty(), "no panel shows {unseen:?}");
-    assert!(check_metrics("alerts.yml", &text("observability/alerts.yml"), &metrics, true) >= 30);
-    assert!(check_metrics("the tests of the alerts", &alert_tests(), &metrics, true) >= 30);
-    for page in ["docs/observability.md", "docs/runbook.md"] {
-        check_metrics(page, &text(page), &metrics, false);
+    let checker = MetricChecker::new();
+
+    let dashboard: Value = serde_json::from_str(&read("observability/dashboard.json")).unwrap();
+    let queries = queries_in(&dashboard);
+    let mut in_dashboard = 0;
+    for query in &queries {
+        in_dashboard += checker.check("the dashboard", query, TextKind::Queries);
     }
-}
+    assert_found_at_least(52, "series in the dashboard", in_dashboard);
+    for name in checker.metrics.keys() {
+        assert!(queries.iter().any(|query| query.contains(name)), "no panel shows {name}");
+    }
 
-fn is_of_library(name: &str) -> bool {
-    ["leader_election_", "dynamodb_locks_", "scheduled_job_"].iter().any(|start| name.starts_with(start))
-}
+    let in_alerts = checker.check(ALERTS, &read(ALERTS), TextKind::Queries);
+    assert_found_at_least(30, "series in the alerts", in_alerts);
+    let in_alert_tests = checker.check("the tests of the alerts", &alert_tests(), TextKind::Queries);
+    assert_found_at_least(30, "series in the tests of the alerts", in_alert_tests);
 
-fn is_of_program(name: &str) -> bool {
-    name.starts_with("crontab_") || name.starts_with("sidecar_")
-}
-
-/// The command line has no catalog, so this collects the texts in its source that are such a name.
-fn metrics_of_program(folder: &Path, found: &mut BTreeSet<String>) {
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            metrics_of_program(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let code = fs::read_to_string(path).unwrap();
-            let is_name = |text: &&str| is_of_program(text) && words(text).next() == Some(text);
-            found.extend(code.split('"').filter(is_name).map(str::to_owned));
-        }
+    for page in ["docs/observability.md", "docs/runbook.md"] {
+        checker.check(page, &read(page), TextKind::Page);
     }
 }
 
 #[test]
 fn observability_docs_list_every_metric() {
-    let rows = rows("observability.md");
-    let listed = rows.iter().filter(|row| row.len() == 4 && row[0].starts_with('`')).map(|row| {
-        let labels: BTreeSet<String> = quoted(&row[2]).into_iter().map(str::to_owned).collect();
-        (quoted(&row[0])[0].to_owned(), (row[1].clone(), labels))
-    });
-    let (of_program, listed): (BTreeMap<_, _>, BTreeMap<_, _>) = listed.partition(|(name, _)| is_of_program(name));
-    let mut defined = BTreeSet::new();
-    metrics_of_program(&Path::new(env!("CARGO_MANIFEST_DIR")).join("cli/src"), &mut defined);
-    assert!(defined.len() >= 6, "{defined:?}: does the check still find them?");
-    assert_eq!(of_program.into_keys().collect::<BTreeSet<_>>(), defined);
-    let known = metrics().into_iter().map(|(name, metric)| (name, (metric.kind, metric.labels)));
-    assert_eq!(listed, known.collect::<BTreeMap<_, _>>());
+    let mut listed_for_library = BTreeMap::new();
+    let mut listed_for_command_line = BTreeSet::new();
+    for row in table_rows("docs/observability.md") {
+        let [name, kind, labels, _meaning] = row.as_slice() else { continue };
+        if !name.starts_with('`') {
+            continue;
+        }
+
+        let name = code_spans(name)[0].to_owned();
+        if is_command_line_metric(&name) {
+            listed_for_command_line.insert(name);
+        } else {
+            let labels = code_spans(labels).into_iter().map(str::to_owned).collect();
+            listed_for_library.insert(name, Metric { kind: kind.clone(), labels });
+        }
+    }
+
+    assert_eq!(listed_for_command_line, command_line_metrics());
+    assert_eq!(listed_for_library, library_metrics());
 }
 
-/// For each alert there is a section that explains what to do.
+fn first_line(text: &str) -> &str {
+    before(text, "\n")
+}
+
+/// The text of each alert in a file of rules. The first line of such a text is the alert's name.
+fn alerts_in(rules: &str) -> impl Iterator<Item = &str> {
+    rules.split("- alert: ").skip(1)
+}
+
 #[test]
 fn every_alert_has_runbook_section_and_test() {
-    let (alerts, tests) = (text("observability/alerts.yml"), alert_tests());
-    let document = text("docs/runbook.md");
-    let runbook = document.split("\n## Alerts\n").nth(1).unwrap();
-    let mut names = Vec::new();
-    for alert in alerts.split("- alert: ").skip(1) {
-        let name = alert.lines().next().unwrap();
-        for part in ["expr: ", "severity: ", "summary: "] {
-            assert!(alert.contains(part), "{name} has no {part}");
+    let rules = read(ALERTS);
+    let tests = alert_tests();
+    let runbook = read("docs/runbook.md");
+
+    for alert in alerts_in(&rules) {
+        let name = first_line(alert);
+        for field in ["expr: ", "severity: ", "summary: "] {
+            assert!(alert.contains(field), "{name} has no {field}");
         }
         let link = format!("runbook_url: docs/runbook.md#{}\n", name.to_lowercase());
         assert!(alert.contains(&link), "{name} does not link to its section");
-        let section = runbook.split("\n### ").find(|section| section.lines().next() == Some(name));
-        assert!(section.is_some(), "{name} has no section");
-        let fires = format!("alertname: {name}\n        exp_alerts:");
-        assert!(tests.contains(&fires), "no test in which {name} fires");
+
+        assert!(tests.contains(&format!("alertname: {name}\n        exp_alerts:")), "no test in which {name} fires");
         assert!(tests.contains(&format!("alertname: {name}}}")), "no test in which {name} is silent");
-        names.push(name);
     }
-    let sections = runbook.split("\n### ").skip(1).map(|section| section.lines().next().unwrap());
-    let orphans: Vec<_> = sections.filter(|section| !names.contains(section)).collect();
-    assert!(orphans.is_empty(), "sections of alerts that do not exist: {orphans:?}");
+
+    let names: BTreeSet<&str> = alerts_in(&rules).map(first_line).collect();
+    let sections: BTreeSet<&str> = after(&runbook, "\n## Alerts\n").split("\n### ").skip(1).map(first_line).collect();
+    assert_eq!(sections, names, "the runbook must have a section for each alert, and no other section");
 }
 
 /// An alert or a recording rule.
@@ -188,18 +273,24 @@ struct Rule {
     expression: String,
 }
 
+impl Rule {
+    /// `text` begins with the line `alert: NAME` or `record: NAME`.
+    fn parse(text: &str) -> Self {
+        const EXPRESSION_INDENT: &str = "          ";
+        let name = after(first_line(text), ": ").to_owned();
+
+        // An expression of several lines begins on the line after `|-`.
+        let mut lines = after(text, "expr: ").lines();
+        let same_line = lines.next().filter(|line| *line != "|-");
+        let indented_lines = lines.map_while(|line| line.strip_prefix(EXPRESSION_INDENT));
+        let expression: Vec<&str> = same_line.into_iter().chain(indented_lines).collect();
+        Self { name, expression: expression.join("\n") }
+    }
+}
+
 fn rules() -> Vec<Rule> {
-    let file = text("observability/alerts.yml");
-    let rule = |text: &str| {
-        let name = text.lines().next().unwrap().split_once(": ").unwrap().1.to_owned();
-        let mut lines = text.split_once("expr: ").unwrap().1.lines();
-        let first_line = lines.next().filter(|line| *line != "|-");
-        let further_lines = lines.map_while(|line| line.strip_prefix("          "));
-        let lines: Vec<&str> = first_line.into_iter().chain(further_lines).collect();
-        Rule { name, expression: lines.join("\n") }
-    };
-    let rules: Vec<Rule> = file.split("\n      - ").skip(1).map(rule).collect();
-    assert!(rules.len() >= 50, "{} rules: does the check still find them?", rules.len());
+    let rules: Vec<Rule> = read(ALERTS).split("\n      - ").skip(1).map(Rule::parse).collect();
+    assert_found_at_least(50, "rules", rules.len());
     rules
 }
 
@@ -211,17 +302,21 @@ fn rules_are_short_and_read_no_alerts() {
     }
 }
 
-/// So an alert sees the values of its own evaluation, and users can cut the file short.
+/// With this order an alert sees the recorded values of the same evaluation, and users can delete the end of the file.
 #[test]
 fn recording_rules_are_used_and_precede_their_uses() {
-    let (mut recorded, mut used) = (BTreeSet::new(), BTreeSet::new());
+    let mut recorded = BTreeSet::new();
+    let mut used = BTreeSet::new();
+
     for Rule { name, expression } in rules() {
-        let series = expression.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
-        for series in series.filter(|series| series.starts_with("dynamo_elector:")) {
+        let names = expression.split(|character| !is_word_character(character) && character != ':');
+        for series in names.filter(|series| series.starts_with("dynamo_elector:")) {
             assert!(recorded.contains(series), "{name} reads {series}, which no earlier rule records");
             used.insert(series.to_owned());
         }
-        if name.contains(':') {
+
+        let is_recording_rule = name.contains(':');
+        if is_recording_rule {
             recorded.insert(name);
         }
     }
@@ -231,25 +326,35 @@ fn recording_rules_are_used_and_precede_their_uses() {
 #[test]
 fn rules_select_only_our_series_and_keep_elections_apart() {
     for Rule { name, expression } in rules() {
-        let metrics = words(&expression).filter(|word| is_of_library(word)).count();
-        assert_eq!(expression.matches(r#"{table!="""#).count(), metrics, "{name}: {expression}");
+        // Other programs export metrics with the same names, but without the label `table`.
+        let series_count = words(&expression).filter(|word| is_library_metric(word)).count();
+        assert_eq!(expression.matches(r#"{table!="""#).count(), series_count, "{name}: {expression}");
 
-        let has_table = !words(&expression).any(is_of_program);
-        let labels = if has_table { "namespace, table, " } else { "namespace, " };
-        let clauses = [" by (", " on ("].into_iter().flat_map(|keyword| expression.split(keyword).skip(1));
-        for clause in clauses.filter(|clause| !clause.starts_with(')')) {
-            assert!(clause.starts_with(labels), "{name} does not separate by {labels}in ({clause}");
+        let has_table_label = !words(&expression).any(is_command_line_metric);
+        let first_labels = if has_table_label { "namespace, table, " } else { "namespace, " };
+        for keyword in [" by (", " on ("] {
+            for clause in expression.split(keyword).skip(1) {
+                let labels = before(clause, ")");
+                if !labels.is_empty() {
+                    assert!(
+                        labels.starts_with(first_labels),
+                        "{name}:{keyword}{labels}) must begin with {first_labels:?}"
+                    );
+                }
+            }
         }
     }
 }
 
+/// The manual tells users who want few alerts to keep only the part of the file above a marked line.
 #[test]
 fn manual_names_the_alerts_above_the_marked_line() {
-    let file = text("observability/alerts.yml");
-    let (essential, _) = file.split_once("# ---- ").unwrap();
-    let kept: Vec<&str> = essential.split("- alert: ").skip(1).map(|alert| alert.lines().next().unwrap()).collect();
+    let rules = read(ALERTS);
+    let (above_marked_line, _) = rules.split_once("# ---- ").unwrap();
+    let essential_alerts: Vec<&str> = alerts_in(above_marked_line).map(first_line).collect();
 
-    let manual = text("docs/observability.md");
-    let advice = manual.split_once("If you want only").unwrap().1.split("\n\n").next().unwrap();
-    assert_eq!(quoted(advice), kept);
+    let manual = read("docs/observability.md");
+    let advice = before(after(&manual, "If you want only"), "\n\n");
+
+    assert_eq!(code_spans(advice), essential_alerts);
 }
