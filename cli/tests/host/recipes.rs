@@ -1,136 +1,227 @@
-//! The recipes of `docs/run.md` and `docs/locks.md`, each in a container and through its second day.
+//! The recipes of `docs/run.md` and `docs/locks.md`, each in a container, through crashes and a graceful stop.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
+use std::process::Command;
 
-use dynamo_elector_rig::cli::{children, outlive, wait_until};
+use dynamo_elector_rig::cli::{children, finish, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
 use crate::container::{Container, Image, Root};
 
-/// The code block with this text.
+const PAGES: &str = concat!(include_str!("../../../docs/run.md"), include_str!("../../../docs/locks.md"));
+
+/// The exit code of a process that SIGTERM has killed.
+const KILLED_BY_SIGTERM: i32 = 143;
+
+/// The first code block of [`PAGES`] that contains `text`.
+#[track_caller]
 fn block(text: &str) -> &'static str {
-    block_of(concat!(include_str!("../../../docs/run.md"), include_str!("../../../docs/locks.md")), text)
+    block_of(PAGES, text)
 }
 
+/// The first code block of `page` that contains `text`, without its fences.
+#[track_caller]
 pub(crate) fn block_of(page: &'static str, text: &str) -> &'static str {
     let mut blocks = page.split("\n```").skip(1).step_by(2);
-    blocks.find(|block| block.contains(text)).unwrap().split_once('\n').unwrap().1
+    let Some(block) = blocks.find(|block| block.contains(text)) else { panic!("no code block contains `{text}`") };
+    let (_language, code) = block.split_once('\n').unwrap();
+    code
 }
 
-/// The arguments of the program in a line of the shell, which may have single quotes.
+/// The arguments of `dynamo-elector` in a shell command. Text in single quotes is one argument.
 pub(crate) fn arguments(line: &str) -> Vec<&str> {
-    let parts = line.split_once("dynamo-elector ").unwrap().1.split('\'').enumerate();
-    parts
-        .flat_map(|(index, part)| if index % 2 == 0 { part.split_whitespace().collect() } else { vec![part] })
-        .collect()
+    let (_, after_program) = line.split_once("dynamo-elector ").unwrap();
+
+    let mut arguments = Vec::new();
+    for (index, part) in after_program.split('\'').enumerate() {
+        let is_quoted = index % 2 == 1;
+        if is_quoted {
+            arguments.push(part);
+        } else {
+            arguments.extend(part.split_whitespace());
+        }
+    }
+    arguments
 }
 
+/// Kills the container's first process, and waits until that process is dead.
 fn crash(container: Container) {
     outlive(&[container.pid()], || kill_process(container.pid(), Signal::KILL).unwrap());
 }
 
-/// The command crashes, and then its container. A new one works and is stopped. Returns its exit code.
-fn second_day(image: &Image, arguments: &[&str], stop: Signal, wait_for_work: impl Fn(u32)) -> i32 {
+/// Kills the command, then kills its container, and then stops a new container with `stop_signal`. Before each of these
+/// events, `wait_for_work` gets the fencing token of the term. Returns the exit code of the new container.
+#[track_caller]
+fn crash_twice_and_stop(image: &Image, arguments: &[&str], stop_signal: Signal, wait_for_work: impl Fn(u32)) -> i32 {
     let first = image.start(arguments);
     wait_for_work(1);
-    kill_process(children(children(first.pid())[0])[0], Signal::KILL).unwrap();
+
+    let guard = children(first.pid())[0];
+    let command = children(guard)[0];
+    kill_process(command, Signal::KILL).unwrap();
     wait_for_work(2);
+
     crash(first);
     let second = image.start(arguments);
     wait_for_work(3);
-    let code = second.stop(stop);
-    assert_eq!(image.place.state(arguments[1]), "released");
+
+    let code = second.stop(stop_signal);
+    let election = arguments[1];
+    assert_eq!(image.place.state(election), "released");
     code
 }
 
+/// Returns a function that waits until the worker has printed a fencing token.
 fn prints_token(image: &Image) -> impl Fn(u32) {
-    |token| _ = image.place.wait_for_line("output", &format!("with token {token}"))
+    |token| {
+        image.place.wait_for_line("output", &format!("with token {token}"));
+    }
+}
+
+/// An image that has only the program, `sh` and `sleep`.
+fn image_with_shell() -> Image {
+    let image = Image::new(Root::Busybox);
+    image.build("ln -s busybox bin/sh && ln -s busybox bin/sleep");
+    image
 }
 
 #[test]
 fn python_worker() {
     let image = Image::new(Root::Host);
     image.place.write("worker.py", block("# worker.py"));
-    assert_eq!(second_day(&image, &arguments(block("python3 worker.py")), Signal::TERM, prints_token(&image)), 0);
+    let arguments = arguments(block("python3 worker.py"));
+
+    let code = crash_twice_and_stop(&image, &arguments, Signal::TERM, prints_token(&image));
+
+    assert_eq!(code, 0);
 }
 
 #[test]
 fn shell_script_behind_wrapper_in_empty_root() {
-    let image = Image::new(Root::Busybox);
-    image.build("ln -s busybox bin/sh && ln -s busybox bin/sleep");
-    image.place.write("report.sh", block("# report.sh"));
-    assert_eq!(second_day(&image, &arguments(block("sh report.sh")), Signal::TERM, prints_token(&image)), 143);
+    let image = image_with_shell();
+    let script = "trap 'echo stopping; exit' TERM
+        while true; do echo with token $ELECTION_FENCING_TOKEN; sleep 1; done";
+    image.place.write("report.sh", script);
+    let arguments = ["run", "reports", "--", "sh", "-c", "sh report.sh || exit 1"];
+
+    let code = crash_twice_and_stop(&image, &arguments, Signal::TERM, prints_token(&image));
+
+    assert_eq!(code, KILLED_BY_SIGTERM);
     image.place.wait_for_line("output", "stopping");
+}
+
+/// The words of an instruction in the Dockerfile of the recipe.
+fn docker_instruction(name: &str) -> Vec<&'static str> {
+    let words = block("ENTRYPOINT").lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    serde_json::from_str(words).unwrap()
+}
+
+/// The arguments of `dynamo-elector` in the container of the recipe, if its `CMD` is `command`.
+fn container_arguments(command: &[&'static str]) -> Vec<&'static str> {
+    let entry_point = docker_instruction("ENTRYPOINT");
+    [&entry_point[1..], command].concat()
+}
+
+/// An image with this `worker.js`, which `npm start` runs too.
+fn image_with_node_worker(worker: &str) -> Image {
+    let image = Image::new(Root::Host);
+    image.place.write("package.json", r#"{ "scripts": { "start": "node worker.js" } }"#);
+    image.place.write("worker.js", worker);
+    image
 }
 
 #[test]
 fn container_with_npm_start() {
-    let image = Image::new(Root::Host);
-    image.place.write("package.json", r#"{ "scripts": { "start": "node worker.js" } }"#);
-    let worker = "const work = setInterval(() => console.log('with token', process.env.ELECTION_FENCING_TOKEN), 100);
-        process.on('SIGTERM', () => setTimeout(() => { console.log('drained'); clearInterval(work); }, 500));";
-    image.place.write("worker.js", worker);
-    let line = |name| block("ENTRYPOINT").lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    let words = ["ENTRYPOINT", "CMD"].map(|name| serde_json::from_str::<Vec<&str>>(line(name)).unwrap()).concat();
+    let image = image_with_node_worker(
+        "const work = setInterval(() => console.log('with token', process.env.ELECTION_FENCING_TOKEN), 100);
+        process.on('SIGTERM', () => setTimeout(() => { console.log('drained'); clearInterval(work); }, 500));",
+    );
+    let arguments = container_arguments(&["npm", "start"]);
+
     // The exit code depends on the versions of npm and the shell.
-    second_day(&image, &words[1..], Signal::TERM, prints_token(&image));
+    crash_twice_and_stop(&image, &arguments, Signal::TERM, prints_token(&image));
+
     image.place.wait_for_line("output", "drained");
 }
 
-fn responds(stream: std::io::Result<impl Read + Write>) -> bool {
-    let (Ok(mut stream), mut response) = (stream, String::new()) else { return false };
+/// Whether the server at the other end of `connection` responds to `GET /leader` with status 200.
+fn responds(connection: std::io::Result<impl Read + Write>) -> bool {
+    let Ok(mut stream) = connection else { return false };
+
+    // After an error the response lacks the status, so the errors need no check of their own.
+    let mut response = String::new();
     _ = stream.write_all(b"GET /leader HTTP/1.0\r\nHost: localhost\r\n\r\n");
     _ = stream.read_to_string(&mut response);
     response.contains(" 200 OK")
 }
 
+/// A configuration with which nginx needs no root, and listens on the Unix socket `socket`.
+fn nginx_configuration() -> String {
+    let modules = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+    let folders = modules.map(|module| format!("{module}_temp_path temp;")).concat();
+    let server = "server { listen unix:socket; return 200; }";
+    format!("pid pid; error_log stderr notice; events {{}} http {{ access_log off; {folders} {server} }}")
+}
+
 #[test]
 fn nginx_behind_load_balancer() {
     let image = Image::new(Root::Host);
-    let folders =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path temp;")).concat();
-    let server = "server { listen unix:socket; return 200; }";
-    let config = format!("pid pid; error_log stderr notice; events {{}} http {{ access_log off; {folders} {server} }}");
-    image.place.write("nginx.conf", &config);
-    // A killed nginx leaves its socket.
+    image.place.write("nginx.conf", &nginx_configuration());
+    // The hook removes the socket that a killed nginx leaves behind.
     let line = block("nginx -g").replace(" :4040", " 127.0.0.1:0 --on-elected 'rm -f socket'");
-    let line = line + " -p . -c nginx.conf -e stderr";
-    let code = second_day(&image, &arguments(&line), Signal::QUIT, |token| {
+    let line = format!("{line} -p . -c nginx.conf -e stderr");
+    let wait_for_both_servers = |token| {
         image.place.wait_for_line("output", &format!("leading, token {token}"));
-        let address = image.place.wait_for_line("output", "HTTP on");
-        wait_until("/leader", || responds(TcpStream::connect(address.rsplit(['/', ' ']).next().unwrap())));
+        let log_line = image.place.wait_for_line("output", "HTTP on");
+        let address = log_line.rsplit(['/', ' ']).next().unwrap();
+        wait_until("/leader", || responds(TcpStream::connect(address)));
         wait_until("nginx", || responds(UnixStream::connect(image.place.path().join("socket"))));
-    });
+    };
+
+    let code = crash_twice_and_stop(&image, &arguments(&line), Signal::QUIT, wait_for_both_servers);
+
     assert_eq!(code, 0);
     image.place.wait_for_line("output", "gracefully shutting down");
 
+    // If nginx detaches instead, the log says so.
     let _detaching = image.start(&arguments(&line.replace("daemon off", "daemon on")));
     image.place.wait_for_line("output", "nginx has ended, and its background processes were killed");
 }
 
+/// The arguments that cron gives `dynamo-elector` today, for the crontab line of the recipe.
+fn todays_cron_arguments() -> String {
+    let (_, arguments) = block("0 2 * * *").split_once("dynamo-elector ").unwrap();
+
+    // Cron removes the backslash, and its shell runs `date`.
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("echo {}", arguments.replace(r"\%", "%")));
+    finish(shell).ok().stdout
+}
+
 #[test]
 fn cron_line_in_empty_root() {
-    let image = Image::new(Root::Busybox);
-    image.build("ln -s busybox bin/sh && ln -s busybox bin/sleep && mkdir opt");
+    let image = image_with_shell();
+    // The job logs its fencing token, and then hangs unless the file `works` exists.
     let bill = r"#!/bin/sh\necho $ELECTION_FENCING_TOKEN >> bills\ntest -e works || sleep 100\n";
-    image.build(&format!("printf '{bill}' > opt/bill && chmod 755 opt/bill"));
-    // Cron removes the backslash, and its shell runs `date`.
-    let line = block("0 2 * * *").split_once("dynamo-elector ").unwrap().1.replace(r"\%", "%");
-    let words = std::process::Command::new("sh").args(["-c", &format!("echo {line}")]).output().unwrap().stdout;
-    let today = String::from_utf8(words).unwrap();
+    image.build(&format!("mkdir opt && printf '{bill}' > opt/bill && chmod 755 opt/bill"));
     let start = |line: &str| image.start(&line.split_whitespace().collect::<Vec<_>>());
+    let today = todays_cron_arguments();
+    let another_day = today.replace("--once 2", "--once 3");
+
+    // Neither a crash nor a stop marks the day as done.
     let first = start(&today);
     image.place.wait_for_line("bills", "1");
     let second = start(&today);
     crash(first);
     image.place.wait_for_line("bills", "2");
-    assert_eq!(second.stop(Signal::TERM), 143);
+    assert_eq!(second.stop(Signal::TERM), KILLED_BY_SIGTERM);
+
+    // Of these four starts, only the first one of each day runs the job.
     image.place.write("works", "");
-    let tomorrow = today.replace("--once 2", "--once 3");
-    for line in [&today, &today, &tomorrow, &today] {
-        assert_eq!(start(line).code(), 0);
+    for line in [&today, &today, &another_day, &today] {
+        assert_eq!(start(line).code(), 0, "{line}");
     }
     assert_eq!(image.place.lines("bills"), ["1", "2", "3", "4"]);
 }

@@ -1,8 +1,9 @@
-//! The program accepts the command lines of its documents. The suite `host` runs the recipes.
+//! The program accepts the command lines that its documents print. The suite `host` runs the recipes to their end.
 
+use std::path::Path;
 use std::process::Command;
 
-use dynamo_elector_rig::cli::program;
+use dynamo_elector_rig::cli::{finish, program};
 
 use crate::{is_accepted, read};
 
@@ -18,38 +19,52 @@ const DOCUMENTS: [&str; 9] = [
     "docs/shards.md",
 ];
 
-/// The code blocks, with their languages.
-fn blocks(text: &str) -> Vec<(&str, &str)> {
-    text.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n')).collect()
+/// The documents have at least this many commands, so a smaller number means that the test has overlooked blocks.
+const MIN_COMMANDS: usize = 25;
+
+/// Shell functions that replace the programs which the documents call. `program` prints the first line of the output of
+/// `dynamo-elector`, which exits immediately because the folder of its table is missing.
+const SHELL_FUNCTIONS: &str = r#"
+    program() { DYNAMO_ELECTOR_EMBEDDED=/missing/locks.db "$PROGRAM" "$@" 2>&1 | head -n 1; }
+    aws() { :; }; cargo() { :; }; curl() { :; }; sleep() { :; }
+"#;
+
+/// The `sh` code blocks of a document that call `dynamo-elector`.
+fn blocks_with_commands(document: &str) -> impl Iterator<Item = &str> {
+    let blocks = document.split("\n```").skip(1).step_by(2);
+    let shell_blocks = blocks.filter_map(|block| block.strip_prefix("sh\n"));
+    shell_blocks.filter(|block| block.contains("dynamo-elector "))
 }
 
-/// Runs each block as it is written. Each `dynamo-elector` there ends at once, since the folder of its table is missing.
+/// Runs a code block in `folder`. Returns its output, which has one line per call of `dynamo-elector`.
+fn run_block(block: &str, folder: &Path) -> String {
+    // Only Bash allows a dash in the name of a function.
+    let block = block.replace("dynamo-elector ", "program ");
+    // A test must not listen on a public address.
+    let block = block.replace(" :4040", " 127.0.0.1:0");
+    let block = block.replace("/etc/app/crontab", "crontab");
+
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("{SHELL_FUNCTIONS}{block}\nwait"));
+    shell.current_dir(folder).env("PROGRAM", program().get_program());
+    finish(shell).stdout
+}
+
 #[test]
 fn commands_of_the_documents_are_accepted() {
-    let shell = r#"
-        program() { DYNAMO_ELECTOR_EMBEDDED=/missing/locks.db "$PROGRAM" "$@" 2>&1 | head -n 1; }
-        aws() { :; }; cargo() { :; }; curl() { :; }; sleep() { :; }
-    "#;
     let folder = tempfile::TempDir::new().unwrap();
     std::fs::write(folder.path().join("crontab"), "CRON_TZ=UTC\n@daily true\n").unwrap();
-    let mut number = 0;
+
+    let mut commands = 0;
     for document in DOCUMENTS {
         let text = read(document);
-        for (_, block) in
-            blocks(&text).into_iter().filter(|(language, block)| *language == "sh" && block.contains("dynamo-elector "))
-        {
-            // Only bash allows a dash in the name of a function. A test listens on no public address.
-            let block = block.replace("dynamo-elector ", "program ").replace(" :4040", " 127.0.0.1:0");
-            let block = block.replace("/etc/app/crontab", "crontab");
-            let mut command = Command::new("sh");
-            command.current_dir(folder.path());
-            command.env("PROGRAM", program().get_program()).args(["-c", &format!("{shell}{block}\nwait")]);
-            let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
-            for line in output.lines() {
-                number += 1;
+        for block in blocks_with_commands(&text) {
+            for line in run_block(block, folder.path()).lines() {
                 assert!(is_accepted(line), "{document}: {line}\n{block}");
+                commands += 1;
             }
         }
     }
-    assert!(number >= 25, "only {number} commands");
+
+    assert!(commands >= MIN_COMMANDS, "only {commands} commands");
 }

@@ -3,22 +3,28 @@
 use std::fs::File;
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Place, Running, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, finish, wait_until};
 use rustix::process::Signal;
 
 use crate::clients::{Lease, metric, sidecar};
 
-fn place_with_example() -> Place {
-    let (place, source) = (Place::with_table(), concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/go/main.go"));
-    let built = Command::new("go").args(["build", "-o", "example", source]).current_dir(place.path()).status();
-    assert!(built.unwrap().success());
+const EXAMPLE: &str = include_str!("../../../clients/go/main.go");
+
+/// A folder with a table, and with the program `example`, which is built from `source`.
+fn place_with_example(source: &str) -> Place {
+    let place = Place::with_table();
+    place.write("main.go", source);
+
+    let mut compiler = Command::new("go");
+    compiler.args(["build", "-o", "example", "main.go"]).current_dir(place.path());
+    finish(compiler).ok();
     place
 }
 
-/// It uses the sidecar `owner`, and logs to the file `log`.
-fn example(place: &Place, owner: &str, verb: &str, log: &str) -> Running {
+/// Starts the example as a client of the sidecar `sidecar_owner`. The example's log goes to the file `log`.
+fn start_example(place: &Place, sidecar_owner: &str, verb: &str, log: &str) -> Running {
     let mut command = Command::new(place.path().join("example"));
-    command.arg(format!("{owner}.sock")).arg(verb).current_dir(place.path());
+    command.arg(format!("{sidecar_owner}.sock")).arg(verb).current_dir(place.path());
     command.stderr(File::create(place.path().join(log)).unwrap());
     Running::start(command)
 }
@@ -26,42 +32,55 @@ fn example(place: &Place, owner: &str, verb: &str, log: &str) -> Running {
 #[test]
 #[ignore = "needs Go"]
 fn lock_waits_for_a_holder_and_takes_over_from_a_dead_one() {
-    let place = place_with_example();
+    let place = place_with_example(EXAMPLE);
     let one = sidecar(&place, "one");
+
+    // The example waits for a holder that is alive.
     let held = Lease::take(&one.server, "/v1/locks?name=customer/7&ttl=1m");
-    let mut waiter = example(&place, "one", "lock", "waiter");
+    let mut waiter = start_example(&place, "one", "lock", "waiter");
     wait_until("the waiter", || metric(&one.server, "sidecar_client_waiters") == 1.0);
     held.release("");
-    assert_eq!((waiter.code(), place.state("customer/7").as_str()), (0, "released"));
+
+    assert_eq!(waiter.code(), 0);
+    assert_eq!(place.state("customer/7"), "released");
     place.wait_for_line("waiter", "charging with fencing token 2");
 
-    // This lease is longer than one request of the example lasts.
+    // The lease of the dead holder outlasts one request, so the example must ask again.
     let record = [("key", "customer/7"), ("ownerName", "dead"), ("leaseDuration", "20s"), ("recordVersionNumber", "v")];
     tokio::runtime::Runtime::new().unwrap().block_on(place.put_texts(&record));
-    assert_eq!(example(&place, "one", "lock", "heir").code(), 0);
+    let mut successor = start_example(&place, "one", "lock", "successor");
+
+    assert_eq!(successor.code(), 0);
+}
+
+/// Waits until `new_log` shows the term with `new_token`, and asserts that `old_log` shows the end of the term before.
+#[track_caller]
+fn assert_stops_before_next_term(place: &Place, old_log: &str, new_log: &str, new_token: u64) {
+    place.wait_for_line(new_log, &format!("leading with fencing token {new_token}"));
+
+    let old_lines = place.lines(old_log);
+    let end_of_old_term = format!("term {} is over", new_token - 1);
+    assert!(old_lines.iter().any(|line| line.contains(&end_of_old_term)), "{old_lines:?}");
 }
 
 #[test]
 #[ignore = "needs Go"]
 fn leader_stops_at_a_handoff_a_signal_and_the_loss_of_its_sidecar() {
-    let place = place_with_example();
-    let (one, _two) = (sidecar(&place, "one"), sidecar(&place, "two"));
-    let stops_before = |old: &str, new: &str, token: u64| {
-        place.wait_for_line(new, &format!("leading with fencing token {token}"));
-        let stopped = format!("term {} is over", token - 1);
-        assert!(place.lines(old).iter().any(|line| line.contains(&stopped)), "{:?}", place.lines(old));
-    };
-    let _first = example(&place, "one", "lead", "first");
+    let place = place_with_example(EXAMPLE);
+    let one = sidecar(&place, "one");
+    let _two = sidecar(&place, "two");
+    let _first = start_example(&place, "one", "lead", "first");
     place.wait_for_line("first", "leading with fencing token 1");
-    let mut second = example(&place, "two", "lead", "second");
+
+    let mut second = start_example(&place, "two", "lead", "second");
     place.run("hand-off billing").ok();
-    stops_before("first", "second", 2);
+    assert_stops_before_next_term(&place, "first", "second", 2);
 
     second.signal(Signal::TERM);
     assert_eq!(second.code(), 0);
-    stops_before("second", "first", 3);
+    assert_stops_before_next_term(&place, "second", "first", 3);
 
-    let _third = example(&place, "two", "lead", "third");
+    let _third = start_example(&place, "two", "lead", "third");
     one.signal(Signal::KILL);
-    stops_before("first", "third", 4);
+    assert_stops_before_next_term(&place, "first", "third", 4);
 }
