@@ -51,6 +51,7 @@ func bill(ctx context.Context, term *Lease) error {
 		if err := term.Ensure(0); err != nil {
 			return err
 		}
+		// A deploy cancels ctx. Give a step that should finish first its own context, with a timeout.
 		log.Println("leading with fencing token", term.FencingToken)
 		sleep(ctx, time.Second)
 	}
@@ -81,25 +82,32 @@ func NewSidecar(socket string) *Sidecar {
 
 // WithLock runs work under the lock, and releases it. It returns ErrLost if the lock ended before the work.
 func (s *Sidecar) WithLock(ctx context.Context, name string, wait time.Duration, work Work) error {
-	return s.hold(ctx, "/v1/locks", name, wait, work)
+	granted, err := s.acquire(ctx, "/v1/locks", name, wait)
+	if err != nil {
+		return err
+	}
+	return s.hold(ctx, granted, work)
 }
 
-// Lead runs work whenever this process leads, until ctx is cancelled.
+// Lead runs work whenever this process leads, until ctx is cancelled. It logs errors, also those of the last step.
 func (s *Sidecar) Lead(ctx context.Context, name string, work Work) {
 	for ctx.Err() == nil {
-		err := s.hold(ctx, "/v1/terms", name, 30*time.Second, work)
-		if err != nil && !errors.Is(err, ErrBusy) && ctx.Err() == nil {
+		granted, err := s.acquire(ctx, "/v1/terms", name, 30*time.Second)
+		if errors.Is(err, ErrBusy) {
+			continue
+		}
+		if err == nil {
+			err = s.hold(ctx, granted, work)
+		}
+		isShutdown := ctx.Err() != nil && errors.Is(err, ctx.Err())
+		if err != nil && !isShutdown {
 			log.Println(name+":", err)
 			sleep(ctx, time.Second)
 		}
 	}
 }
 
-func (s *Sidecar) hold(ctx context.Context, path, name string, wait time.Duration, work Work) (err error) {
-	granted, err := s.acquire(ctx, path, name, wait)
-	if err != nil {
-		return err
-	}
+func (s *Sidecar) hold(ctx context.Context, granted reply, work Work) (err error) {
 	lease := &Lease{FencingToken: granted.FencingToken, sidecar: s, path: "/v1/leases/" + granted.ID}
 	ctx, stopWork := context.WithCancel(ctx)
 	defer func() {

@@ -84,3 +84,45 @@ fn leader_stops_at_a_handoff_a_signal_and_the_loss_of_its_sidecar() {
     one.signal(Signal::KILL);
     assert_stops_before_next_term(&place, "first", "third", 4);
 }
+
+/// Runs a leader whose work ends with the Go statements of `step`, and stops that leader with SIGTERM. Returns the
+/// errors that the leader has logged.
+fn errors_logged_with_step(step: &str) -> Vec<String> {
+    let pause = "sleep(ctx, time.Second)\n\t}\n\treturn nil";
+    assert!(EXAMPLE.contains(pause), "the work of the example has changed");
+    let place = place_with_example(&EXAMPLE.replace(pause, &format!("{step}\n}}\nreturn nil")));
+    let _one = sidecar(&place, "one");
+
+    let mut leader = start_example(&place, "one", "lead", "log");
+    place.wait_for_line("log", "leading with fencing token 1");
+    leader.signal(Signal::TERM);
+    assert_eq!(leader.code(), 0);
+
+    let log = place.lines("log");
+    let errors = log.iter().filter_map(|line| line.split_once("billing: "));
+    errors.map(|(_time, error)| error.to_owned()).collect()
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn error_of_the_last_step_is_logged() {
+    let errors = errors_logged_with_step(r#"<-ctx.Done(); return errors.New("the upload failed")"#);
+
+    assert_eq!(errors, ["the upload failed"]);
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn busy_lock_of_the_work_is_logged() {
+    let errors = errors_logged_with_step("return ErrBusy");
+
+    assert_eq!(errors.first().map(String::as_str), Some("busy"));
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn cancellation_of_the_last_step_is_no_error() {
+    let errors = errors_logged_with_step(r#"<-ctx.Done(); return fmt.Errorf("the upload: %w", ctx.Err())"#);
+
+    assert_eq!(errors, [""; 0]);
+}
