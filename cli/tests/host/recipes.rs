@@ -99,6 +99,17 @@ fn python_worker() {
 }
 
 #[test]
+fn shell_script_in_empty_root() {
+    let image = image_with_shell();
+    image.place.write("report.sh", block("# report.sh"));
+    let arguments = arguments(block("sh report.sh"));
+
+    let code = crash_twice_and_stop(&image, &arguments, Signal::TERM, prints_token(&image));
+
+    assert_eq!(code, 0);
+}
+
+#[test]
 fn shell_script_behind_wrapper_in_empty_root() {
     let image = image_with_shell();
     let script = "trap 'echo stopping; exit' TERM
@@ -130,6 +141,25 @@ fn image_with_node_worker(worker: &str) -> Image {
     image.place.write("package.json", r#"{ "scripts": { "start": "node worker.js" } }"#);
     image.place.write("worker.js", worker);
     image
+}
+
+#[test]
+fn container_lets_the_child_process_of_a_step_finish() {
+    let image = image_with_node_worker(
+        "process.on('SIGTERM', () => {});
+        require('child_process').exec('echo begun >> effects; sleep 2.5 && echo finished >> effects');",
+    );
+    let arguments = container_arguments(&docker_instruction("CMD"));
+    // On a busy host, the image's short lease could expire during the step.
+    let container = image.start(&[&["--timing", "default"], &arguments[..]].concat());
+    image.place.wait_for_line("effects", "begun");
+
+    container.stop(Signal::TERM);
+
+    // On a busy host, the worker may start again before the signal arrives.
+    let mut effects = image.place.lines("effects");
+    effects.truncate(2);
+    assert_eq!(effects, ["begun", "finished"]);
 }
 
 #[test]
@@ -171,6 +201,9 @@ fn nginx_behind_load_balancer() {
     image.place.write("nginx.conf", &nginx_configuration());
     // The hook removes the socket that a killed nginx leaves behind.
     let line = block("nginx -g").replace(" :4040", " 127.0.0.1:0 --on-elected 'rm -f socket'");
+    // The check of the recipe would ask port 80 of this host.
+    let line = line.replace("curl -fsS http://127.0.0.1/", "test -S socket");
+    assert!(!line.contains("curl"), "{line}");
     let line = format!("{line} -p . -c nginx.conf -e stderr");
     let wait_for_both_servers = |token| {
         image.place.wait_for_line("output", &format!("leading, token {token}"));

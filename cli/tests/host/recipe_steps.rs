@@ -1,0 +1,161 @@
+//! The shell and Python recipes of the manual, when a deploy comes during a step, and when a command fails. These tests
+//! need `jq`.
+
+use std::process::Command;
+
+use dynamo_elector_rig::cli::{Done, Place, Running, built_program, finish, wait_until};
+use rustix::process::Signal;
+
+use crate::recipes::{arguments, block_of};
+
+const RUN_PAGE: &str = include_str!("../../../docs/run.md");
+const CRON_PAGE: &str = include_str!("../../../docs/cron.md");
+const SHARDS_PAGE: &str = include_str!("../../../docs/shards.md");
+
+/// A worker of `docs/run.md`, whose sleep a test replaces with a step.
+struct Worker {
+    file: &'static str,
+    sleep: &'static str,
+    /// A step that runs the script `step` as a child process, and then the script `last`.
+    step: &'static str,
+}
+
+const PYTHON_WORKER: Worker = Worker {
+    file: "worker.py",
+    sleep: "time.sleep(1)",
+    step: "import subprocess; subprocess.check_call(['sh', 'step']); subprocess.check_call(['sh', 'last'])",
+};
+const SHELL_WORKER: Worker = Worker { file: "report.sh", sleep: "sleep 1", step: "sh step\nsh last" };
+
+impl Worker {
+    /// Starts the worker with the command line of the page.
+    fn start(&self, place: &Place, step_script: &str) -> Running {
+        let recipe = block_of(RUN_PAGE, &format!("# {}", self.file));
+        assert!(recipe.contains(self.sleep), "{} has no `{}`", self.file, self.sleep);
+        place.write(self.file, &recipe.replace(self.sleep, self.step));
+        place.write("step", step_script);
+        place.write("last", "echo last >> effects");
+
+        let mut lines = RUN_PAGE.lines();
+        let line = lines.find(|line| line.starts_with("dynamo-elector run") && line.contains(self.file)).unwrap();
+        place.logged(place.command(&arguments(line)))
+    }
+
+    fn assert_deploy_lets_the_step_finish(&self) {
+        let place = Place::with_table();
+        let mut leader = self.start(&place, "echo begun >> effects; sleep 2.5 && echo finished >> effects");
+        place.wait_for_line("effects", "begun");
+
+        leader.signal(Signal::TERM);
+        let code = leader.code();
+
+        // On a busy host, a further step may begin before the worker gets the signal.
+        for step in place.lines("effects").chunks(3) {
+            assert_eq!(step, ["begun", "finished", "last"]);
+        }
+        assert_eq!(code, 0);
+    }
+
+    fn assert_failed_step_ends_the_term(&self) {
+        let place = Place::new();
+
+        let _leader = self.start(&place, "sleep 0.1; exit 3");
+
+        place.wait_for_line("output", "with token 2");
+        assert_eq!(place.lines("effects"), [""; 0], "the worker went on after the failure");
+    }
+}
+
+#[test]
+fn deploy_lets_the_python_worker_finish_its_step() {
+    PYTHON_WORKER.assert_deploy_lets_the_step_finish();
+}
+
+#[test]
+fn deploy_lets_the_shell_worker_finish_its_step() {
+    SHELL_WORKER.assert_deploy_lets_the_step_finish();
+}
+
+#[test]
+fn failed_step_of_the_python_worker_ends_the_term() {
+    PYTHON_WORKER.assert_failed_step_ends_the_term();
+}
+
+#[test]
+fn failed_step_of_the_shell_worker_ends_the_term() {
+    SHELL_WORKER.assert_failed_step_ends_the_term();
+}
+
+/// Runs a script that can call `dynamo-elector` on the table of `place`.
+fn run_script(place: &Place, script: &str) -> Done {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("PATH=\"$0:$PATH\"\n{script}")).arg(built_program().parent().unwrap());
+    shell.env("DYNAMO_ELECTOR_EMBEDDED", place.file()).current_dir(place.path());
+    finish(shell)
+}
+
+/// Runs the first round of the wait before a migration, after the commands of `preparation`.
+#[track_caller]
+fn keeps_waiting(place: &Place, preparation: &str) -> bool {
+    let recipe = block_of(CRON_PAGE, "until dynamo-elector jobs");
+    let done = run_script(place, &format!("sleep() {{ echo waiting; exit 0; }}\n{preparation}\n{recipe}")).ok();
+    done.stdout.ends_with("waiting\n")
+}
+
+#[tokio::test]
+async fn wait_before_a_migration_ends_only_when_it_sees_no_run() {
+    let place = Place::with_table();
+    place.write("crontab", "#: name=billing\n@manually echo begun > log; until test -e finish; do sleep 0.1; done\n");
+    let leader = place.logged(place.command("cron nightly-billing crontab"));
+    wait_until("the trigger", || place.run("jobs nightly-billing trigger billing").code == 0);
+    place.wait_for_line("log", "begun");
+
+    assert!(keeps_waiting(&place, ""), "the run is in progress");
+    assert!(keeps_waiting(&place, "DYNAMO_ELECTOR_EMBEDDED=missing/locks.db"), "the query fails");
+
+    place.write("finish", "");
+    wait_until("the end of the wait", || !keeps_waiting(&place, ""));
+
+    drop(leader);
+    let damaged_record = [("key", "nightly-billing#job#billing"), ("recordVersionNumber", "v"), ("scheduleState", "{")];
+    place.put_texts(&damaged_record).await;
+    assert!(keeps_waiting(&place, ""), "the record of the job is damaged");
+}
+
+#[test]
+fn failure_hook_posts_only_a_complete_message() {
+    let place = Place::new();
+    let recipe = block_of(CRON_PAGE, "# notify.sh");
+    let hook = format!("export JOB_MESSAGE='billing failed'\ncurl() {{ printf '%s\\n' \"$*\"; cat; }}\n{recipe}");
+
+    let posted = run_script(&place, &hook).ok();
+    assert!(posted.stdout.contains(r#""text": "billing failed\n""#), "{posted:?}");
+
+    let without_jq = run_script(&place, &format!("jq() {{ return 127; }}\n{hook}")).ends_with(127);
+    assert_eq!(without_jq.stdout, "");
+}
+
+#[test]
+fn changes_of_shards_stop_at_the_first_failure() {
+    let new_checkpoint = block_of(SHARDS_PAGE, "set-checkpoint 3");
+    let new_count = block_of(SHARDS_PAGE, "count 8");
+
+    for (recipe, failing_verb) in [
+        (new_checkpoint, "pause"),
+        (new_checkpoint, "set-checkpoint"),
+        (new_count, "pause"),
+        (new_count, "count"),
+        (new_count, "checkpoint"),
+        (new_count, "set-checkpoint"),
+    ] {
+        let place = Place::new();
+        let stub = format!("shards() {{ echo $1 >> verbs; test $1 != {failing_verb} || return 2; }}");
+        let recipe = recipe.replace("dynamo-elector shards orders", "shards");
+
+        run_script(&place, &format!("{stub}\n{recipe}")).ends_with(2);
+
+        let verbs = place.lines("verbs");
+        let first_failure = verbs.iter().position(|verb| verb == failing_verb);
+        assert_eq!(first_failure, Some(verbs.len() - 1), "after `{failing_verb}` has failed: {verbs:?}");
+    }
+}
