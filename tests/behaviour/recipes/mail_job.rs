@@ -1,10 +1,11 @@
-//! The mail job of `docs/scheduling.md`, with each event during each of the ten mails.
+//! The mail job of `docs/scheduling.md`, with each event at several points of a run.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use dynamo_elector::schedule::{Job, Run, Schedule};
+use dynamo_elector::schedule::{Job, Run, RunState, Schedule, ScheduleAdmin};
 use dynamo_elector::testing::{Fault, ScriptedElection};
 use dynamo_elector::{Elector, Error, LockClient, ServiceHandle};
+use futures::FutureExt;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
 use super::assert_copied_from;
@@ -12,6 +13,8 @@ use crate::fixture::scheduler;
 use crate::support::{Lines, cut, millis};
 
 const SECOND: Duration = Duration::from_secs(1);
+/// The default period at which a leader reads the requests of operators, counted from its election.
+const CONTROL_POLL: Duration = Duration::from_secs(10);
 
 async fn send_mails(run: Run, outbox: Sender<u64>) -> anyhow::Result<()> {
     for _customer in 0..10 {
@@ -19,6 +22,7 @@ async fn send_mails(run: Run, outbox: Sender<u64>) -> anyhow::Result<()> {
             anyhow::ensure!(run.leadership().is_valid(), "the lease is lost");
             sleep(SECOND / 10).await; // a short outage may still end in time
         }
+        anyhow::ensure!(run.dismissed().now_or_never().is_none(), "the run is cancelled");
         timeout(3 * SECOND, sleep(SECOND)).await?; // `sleep` and `outbox` stand for your mail client
         outbox.send(run.fencing_token())?;
     }
@@ -51,9 +55,17 @@ fn times_in_a_run() -> impl Iterator<Item = Duration> {
 
 /// Starts a leader, and returns when its first run has lasted for `time`.
 async fn running_for(time: Duration) -> (ScriptedElection, ServiceHandle, Receiver<u64>) {
+    elected_and_running_for(5 * SECOND, time).await
+}
+
+/// Like [`running_for`], with a leader that is elected `time_before_run` before its first run is due.
+async fn elected_and_running_for(
+    time_before_run: Duration,
+    time: Duration,
+) -> (ScriptedElection, ServiceHandle, Receiver<u64>) {
     let first_run = Instant::now() + 60 * SECOND;
     let election = ScriptedElection::new("mailer").await.unwrap();
-    sleep(55 * SECOND).await;
+    sleep_until(first_run - time_before_run).await;
 
     let (outbox, sent) = channel();
     let service = start(election.locks(), outbox).unwrap();
@@ -70,6 +82,29 @@ async fn sends_ten_of_ten_through_a_deploy() {
         service.shutdown().await.unwrap();
 
         assert_eq!(sent.try_iter().count(), 10, "deploy after {time:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_only_the_mail_in_flight_after_it_has_seen_a_cancellation_also_in_a_deploy() {
+    for is_deploy in [false, true] {
+        for seen_after in times_in_a_run().step_by(4) {
+            let case = format!("cancellation seen after {seen_after:?}, deploy: {is_deploy}");
+            let time_before_run = CONTROL_POLL.saturating_sub(seen_after);
+            let (election, service, sent) = elected_and_running_for(time_before_run, millis(100)).await;
+            let admin = ScheduleAdmin::new(election.locks(), "mailer").unwrap();
+
+            let cancellation = admin.cancel("mails").await.unwrap();
+            if is_deploy {
+                service.shutdown().await.unwrap();
+            }
+            let run = admin.wait_for_run(&cancellation.runs[0]).await.unwrap();
+
+            let mails_begun = seen_after.as_secs() + 1;
+            assert_eq!(sent.try_iter().count() as u64, mails_begun, "{case}");
+            assert_eq!(run.state, RunState::Cancelled, "{case}");
+            election.locks().shutdown().await;
+        }
     }
 }
 
