@@ -15,11 +15,11 @@ use aws_smithy_async::time::TimeSource;
 use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture};
 use aws_smithy_types::body::SdkBody;
 use dynamo_elector::{Elector, Embedded, ErrorKind, LockClient, LockClientBuilder, TableOptions, Timing, Transition};
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use tokio::time::Instant;
 
 use super::{last_error_kind, start_candidate};
-use crate::checks::{assert_contains, assert_in_range, assert_leads, assert_unfinished, assert_valid, case};
+use crate::checks::{assert_contains, assert_in_range, assert_leads, assert_pending_for, assert_valid, case};
 use crate::fixture::table;
 use crate::support::{Idle, between, kind, millis, seconds, simulated, sleep, within};
 
@@ -422,13 +422,17 @@ async fn shared_identity_cache_is_used_unchanged() {
 #[tokio::test(start_paused = true)]
 async fn credential_load_outlives_its_first_request() {
     let provider = Provider::new(|_| Load::Return { after_ms: 3_000, valid_ms: 60_000 });
-    let locks = with_provider(&table().await.client(), &provider).build().await.unwrap();
+    // A check of the table would load the credentials before the first read.
+    let locks = with_provider(&table().await.client(), &provider).check_table_at_start(false).build().await.unwrap();
+    sleep(100).await;
+    assert_eq!(provider.loads(), 0);
 
-    assert_unfinished(locks.get("job").now_or_never());
+    assert_pending_for(100, "the first read", locks.get("job")).await;
+    assert_eq!(provider.loads(), 1, "the first read must start a load");
     sleep(3_000).await;
 
     assert!(within(10, locks.get("job")).await.unwrap().is_none());
-    assert_eq!(provider.loads(), 1);
+    assert_eq!(provider.loads(), 1, "the second read must use the result of the first load");
 }
 
 #[tokio::test(start_paused = true)]

@@ -190,7 +190,7 @@ fn count_charged(operations: Vec<String>, expected: &str) -> usize {
 /// half a capacity unit per read (R13).
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
-async fn hourly_cost_matches_readme() {
+async fn hourly_cost_is_one_write_per_heartbeat_and_half_a_unit_per_read() {
     let recorder = DebuggingRecorder::new();
     let _guard = metrics::set_default_local_recorder(&recorder);
     let [holder, waiter] = lock_user().pair().await;
