@@ -1453,7 +1453,11 @@ class Elector(_BaseElector):
         ttl: float | timedelta | None = _DEFAULT_TTL,
         watchdog: float | timedelta | None = None,
     ) -> Leader:
-        """Calls `work` on a thread whenever this process leads. `work` should return when `sleep` returns False."""
+        """Calls `work` on a thread whenever this process leads. `work` should return when `sleep` returns False.
+
+        Call the leader's `stop` before the process exits. The exit stops it too, but waits only 10 s, and Python has
+        closed its thread pools by then: work that needs one, as boto3's `upload_file` does, fails.
+        """
         lazy_kinds = (inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction)
         if not callable(work) or any(is_kind(work) for is_kind in lazy_kinds):
             raise TypeError(_NEEDS_PLAIN_WORK)
@@ -1689,6 +1693,12 @@ class _TaskKeeper(_Holding):
             self.has_cancelled_work = True
             self.work.cancel()
 
+    def cancel_late_work(self, waited: float) -> None:
+        """For work that was told to stop `waited` seconds ago."""
+        if self.work and not self.has_cancelled_work:
+            _log.warning("the work of %s has not stopped in %g s, so it is cancelled", self.name, round(waited, 1))
+        self.cancel_work()
+
     def _watch_deadline(self) -> None:
         """After a pause, the loop runs all expired timers before it resumes any task that one of them has woken."""
         if left := self.remaining():
@@ -1891,7 +1901,10 @@ class AsyncElector(_BaseElector):
         ttl: float | timedelta | None = _DEFAULT_TTL,
         watchdog: float | timedelta | None = None,
     ) -> AsyncLeader:
-        """Runs `work` as a task whenever this process leads, and cancels it when the term is lost."""
+        """Runs `work` as a task whenever this process leads, and cancels it when the term is lost.
+
+        Await the leader's `stop` before the event loop ends, because that end cancels the work immediately.
+        """
         if not callable(work):
             raise TypeError("AsyncElector.lead needs an async function, not the coroutine that it returns")
         return AsyncLeader(self, _lead_options(name, work, ttl, watchdog), work)
@@ -1952,6 +1965,7 @@ class AsyncLeader(_BaseLeader):
     async def stop(self, timeout: float | timedelta | None = 10) -> None:
         """Tells the work to end, cancels it after `timeout`, and waits for the release of its term.
 
+        The cancellation is logged. It does not stop a thread or a child process that the work awaits.
         If the work itself calls it, it returns immediately, and the work still has `timeout` to end.
         """
         import asyncio
@@ -1964,12 +1978,13 @@ class AsyncLeader(_BaseLeader):
                 term.abandon()
             if term.work is asyncio.current_task():
                 if seconds != math.inf:
-                    asyncio.get_running_loop().call_later(seconds, term.cancel_work)
+                    asyncio.get_running_loop().call_later(seconds, term.cancel_late_work, seconds)
                 return
+            began = _now()
             try:
                 await _wait(self._task, seconds)
             finally:
-                term.cancel_work()
+                term.cancel_late_work(min(_now() - began, seconds))  # The caller may cancel this wait early.
         await _wait(self._task)
 
     async def _run(self) -> None:

@@ -218,8 +218,43 @@ class Async(WithLoop):
 
         leader = self.asynchronous.lead("e", work)
         await began.wait()
-        await leader.stop(0.1)
+        with self.assertLogs("dynamo_elector", "WARNING") as logs:
+            await leader.stop(0.1)
         self.assertEqual((was_held, self.metric("sidecar_client_leases")), ([1], 0))
+        warnings = [record.getMessage() for record in logs.records]
+        self.assertEqual(warnings, ["the work of e has not stopped in 0.1 s, so it is cancelled"])
+
+    async def test_stop_that_is_cancelled_warns_that_it_cancels_the_work(self):
+        began = asyncio.Event()
+
+        async def work(_):
+            began.set()
+            await asyncio.sleep(3600)
+
+        leader = self.asynchronous.lead("e", work)
+        await began.wait()
+
+        with self.assertLogs("dynamo_elector", "WARNING") as logs, self.assertRaises(asyncio.TimeoutError):
+            await asyncio.wait_for(leader.stop(None), 0.1)
+        await leader.wait()
+        self.assertRegex(logs.output[0], r"the work of e has not stopped in [\d.]+ s, so it is cancelled")
+
+    async def test_work_that_stops_its_own_leader_is_cancelled_with_a_warning(self):
+        async def work(_):
+            await leader.stop(0.1)
+            await asyncio.sleep(3600)
+
+        with self.assertLogs("dynamo_elector", "WARNING") as logs:
+            leader = self.asynchronous.lead("e", work)
+            await leader.wait()
+        self.assertIn("the work of e has not stopped in 0.1 s, so it is cancelled", logs.output[0])
+
+    async def test_work_that_stops_in_time_causes_no_warning(self):
+        leader = self.asynchronous.lead("e", lambda term: term.stopping.wait())
+        await until(lambda: leader.is_leader)
+
+        with self.assertNoLogs("dynamo_elector"):
+            await leader.stop()
 
     def test_end_of_the_event_loop_releases_without_a_failure(self):
         script = """
