@@ -8,8 +8,13 @@ from pathlib import Path
 
 from fleet import ROOT
 
+
+def blocks_of(text):
+    return re.findall(r"^```\w+\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+
+
 PAGES = "".join((ROOT / "docs" / page).read_text() for page in ["python.md", "node.md", "clients.md"])
-BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)
+BLOCKS = blocks_of(PAGES)
 #: The programs, by the names in their first lines.
 SOURCES = {match[1]: block for block in BLOCKS if (match := re.match(r"(?:#|//) (\w+\.\w+)\n", block))}
 

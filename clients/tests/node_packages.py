@@ -92,7 +92,7 @@ class Shipping(Case):
         self.assertEqual(self.run_in(deployed, "node app.mjs"), "token 1\n")
 
     def test_bundles_work_by_the_recipe_and_name_it_otherwise(self):
-        bundle, copy = line_with("esbuild"), line_with("mkdir -p dist")
+        bundle, copy = line_with("esbuild").split("&&", 1)
         for token, (kind, file) in enumerate([("esm", "app.mjs"), ("cjs", "app.cjs")], 1):
             with self.subTest(kind):
                 deployed = self.fleet.replica(kind)
@@ -109,7 +109,8 @@ class Shipping(Case):
         folder = self.fleet.replica("express")
         (folder / "app.mjs").write_text(SOURCES["server.mjs"].replace("8000", str(port)))
         modules = f"{INSTALLED}/node_modules:{tool('publint').parents[1]}/node_modules"
-        self.run_in(folder, f"NODE_PATH={modules} {line_with('esbuild')}")
+        bundle, _ = line_with("esbuild").split("&&", 1)
+        self.run_in(folder, f"NODE_PATH={modules} {bundle}")
 
         self.fleet.start("express", "node", "dist/app.mjs")  # Its campaigns fail, because the binary was not copied.
         wait_for("the failed campaign", lambda: "leading billing" in (folder / "log").read_text())
@@ -159,7 +160,7 @@ class Recipes(Case):
 
     def test_node_cron_runs_in_one_replica_through_a_kill_and_a_deploy(self):
         # Each run also prints its tick, so that a repeated one shows.
-        source = SOURCES["jobs.mjs"].replace("bill(term))", "bill(term, tick))").replace('*", () =>', '*", (tick) =>')
+        source = SOURCES["jobs.mjs"].replace("bill(term).", "bill(term, tick).").replace("run = ()", "run = (tick)")
         source = source.replace("bill(term) {", "bill(term, tick) {").replace("Token}`", "Token} at ${+tick.date}`")
         replicas = {}
 
