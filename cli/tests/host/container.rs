@@ -1,17 +1,21 @@
 //! The program as a container runs it: as PID 1 of a PID namespace, and without root.
 
-use std::process::Command;
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Place, Running, TIMING, children, wait_for, wait_until, without_root};
+use dynamo_elector_rig::cli::{Arguments, Place, Running, TIMING, children, wait_for, wait_until, without_root};
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::{ENDED_BY_SIGQUIT, ENDED_BY_SIGTERM, PROGRAM_FAILED, run_script};
 
 /// Which files a container has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Root {
+    /// All files of the host.
     Host,
     /// Only the program, its libraries and `/proc`.
     Empty,
-    /// Also `/bin/busybox`, and no `/bin/sh`.
+    /// The files of `Empty`, and `/bin/busybox`. There is no `/bin/sh`.
     Busybox,
 }
 
@@ -20,7 +24,7 @@ pub(crate) struct Image {
     root: Root,
 }
 
-/// It ends with `unshare`.
+/// A running container. Its processes die when the process `unshare` does.
 pub(crate) struct Container {
     unshare: Running,
 }
@@ -38,93 +42,105 @@ impl Image {
         image
     }
 
+    /// Runs a shell script on the host, in the folder that has the image's files.
+    #[track_caller]
     pub(crate) fn build(&self, script: &str) {
-        assert!(Command::new("sh").args(["-c", script]).current_dir(self.place.path()).status().unwrap().success());
+        run_script(&self.place, script);
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(without_root()[0]);
-        command.args(&without_root()[1..]).args([
-            "unshare",
-            "--map-current-user",
-            "--pid",
-            "--kill-child",
-            "--mount-proc",
-        ]);
-        command.args((self.root != Root::Host).then_some("--root=.")).arg("./program").args(arguments);
-        command
-            .current_dir(self.place.path())
-            .stdin(std::process::Stdio::null())
-            .env_clear()
-            .env("HOME", self.place.path());
+        command.args(&without_root()[1..]);
+        command.args(["unshare", "--map-current-user", "--pid", "--kill-child", "--mount-proc"]);
+        if self.root != Root::Host {
+            command.arg("--root=.");
+        }
+        command.arg("./program").args(arguments).current_dir(self.place.path()).stdin(Stdio::null());
+
+        command.env_clear().env("HOME", self.place.path());
         command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/bin").env("DYNAMO_ELECTOR_TIMING", TIMING);
         command.env("AWS_EC2_METADATA_DISABLED", "true").env("npm_config_update_notifier", "false");
         command
     }
 
     pub(crate) fn start(&self, arguments: &[&str]) -> Container {
-        Container { unshare: self.place.logged(self.command(&[&["--embedded", "locks.db"], arguments].concat())) }
+        let command = self.command(&[&["--embedded", "locks.db"], arguments].concat());
+        Container { unshare: self.place.logged(command) }
     }
 }
 
 impl Container {
+    /// The id that the container's PID 1 has on the host.
     pub(crate) fn pid(&self) -> Pid {
         wait_for("the first process", || children(self.unshare.pid()).first().copied())
     }
 
+    /// Waits for the end of the container, and returns its exit status.
     pub(crate) fn code(mut self) -> i32 {
         self.unshare.code()
     }
 
+    /// Sends a signal to PID 1, and returns the container's exit status.
     pub(crate) fn stop(self, signal: Signal) -> i32 {
         kill_process(self.pid(), signal).unwrap();
         self.code()
     }
 }
 
-/// It waits for credentials. The endpoint never responds.
+/// The signal arrives while the program still waits for its credentials.
 #[test]
 fn signal_during_start_is_not_lost() {
     let image = Image::new(Root::Host);
     image.place.write("config", "[default]\nregion = local\ncredential_process = echo >> loading && sleep 100\n");
-    let table = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    for (verb, signal, code) in [
-        ("run --name e -- true", Signal::TERM, 143),
-        ("lock e -- true", Signal::QUIT, 131),
+    let silent_table = TcpListener::bind("127.0.0.1:0").unwrap();
+
+    for (verb, signal, exit_status) in [
+        ("run --name e -- true", Signal::TERM, ENDED_BY_SIGTERM),
+        ("lock e -- true", Signal::QUIT, ENDED_BY_SIGQUIT),
         ("serve --name e --listen 127.0.0.1:0", Signal::INT, 0),
-        ("ui --listen 127.0.0.1:0", Signal::TERM, 143),
+        ("ui --listen 127.0.0.1:0", Signal::TERM, ENDED_BY_SIGTERM),
     ] {
         image.build("rm -f loading");
-        let line = format!("--endpoint-url http://{} {verb}", table.local_addr().unwrap());
-        let mut command = image.command(&line.split(' ').collect::<Vec<_>>());
+        let line = format!("--endpoint-url http://{} {verb}", silent_table.local_addr().unwrap());
+        let mut command = image.command(&line.words());
         command.env("AWS_CONFIG_FILE", "config");
         let container = Container { unshare: image.place.logged(command) };
         image.place.wait_for_line("loading", "");
-        assert_eq!(container.stop(signal), code, "{verb}");
+
+        assert_eq!(container.stop(signal), exit_status, "{verb}");
     }
 }
 
-/// HAProxy's image stops with USR1, and that of systemd with a real-time signal.
+/// HAProxy's image stops with SIGUSR1, and systemd's image with a real-time signal.
 #[test]
 fn stop_signal_of_image_stops_in_order() {
     let image = Image::new(Root::Host);
+    let script = "trap 'exit 7' USR1; echo ready; while :; do sleep 0.01; done";
+
     for signal in ["USR1", "RTMIN+3"] {
-        let script = "trap 'exit 7' USR1; echo ready; while :; do sleep 0.01; done";
         let container = image.start(&["run", "--name", "e", "--stop-signal", "USR1", "--", "sh", "-c", script]);
         image.place.wait_for_line("output", "ready");
-        image.build(&format!("kill -s {signal} {}", container.pid()));
-        assert_eq!((container.code(), image.place.state("e").as_str()), (7, "released"), "{signal}");
+
+        run_script(&image.place, &format!("kill -s {signal} {}", container.pid()));
+
+        assert_eq!(container.code(), 7, "{signal}");
+        assert_eq!(image.place.state("e"), "released", "{signal}");
     }
 }
 
+/// A probe enters the container from outside, as `docker exec` does, and leaves its children to PID 1.
 #[test]
 fn orphans_of_probes_are_reaped() {
     let image = Image::new(Root::Host);
+    let probe = "sh -c 'for i in 1 2 3; do sleep 0.1 & setsid sleep 0.1 & done'";
+
     for (verb, guards) in [("run --name a -- sleep 100", 1), ("serve --name b --listen 127.0.0.1:0", 0)] {
-        let container = image.start(&verb.split(' ').collect::<Vec<_>>());
+        let container = image.start(&verb.words());
         image.place.wait_for_line("output", "leading, token");
+
         let enter = format!("{} nsenter -t {} -U -p --preserve-credentials", without_root().join(" "), container.pid());
-        image.build(&format!("{enter} sh -c 'for i in 1 2 3; do sleep 0.1 & setsid sleep 0.1 & done'"));
+        run_script(&image.place, &format!("{enter} {probe}"));
+
         wait_until("no zombies", || children(container.pid()).len() == guards);
     }
 }
@@ -132,20 +148,27 @@ fn orphans_of_probes_are_reaped() {
 #[test]
 fn hooks_are_refused_without_any_shell() {
     let image = Image::new(Root::Empty);
-    let (run, command) = (["run", "--name", "e", "--on-success", "exit"], ["--", "/program", "--version"]);
-    for option in ["--on-lost", "--on-elected", "--check"] {
-        assert_eq!(image.start(&[&run[..], &[option, "true"], &command].concat()).code(), 125);
-        image.place.wait_for_line("output", &format!("{option}: it needs a shell"));
+    let run = |options: &str| {
+        let line = format!("run --name e --on-success exit {options} -- /program --version");
+        image.start(&line.words()).code()
+    };
+
+    for hook in ["--on-lost", "--on-elected", "--check"] {
+        assert_eq!(run(&format!("{hook} true")), PROGRAM_FAILED, "{hook}");
+        image.place.wait_for_line("output", &format!("{hook}: it needs a shell"));
     }
     assert_eq!(image.place.state("e"), "absent");
-    assert_eq!(image.start(&[&run[..], &command].concat()).code(), 0, "a command needs none");
+
+    assert_eq!(run(""), 0, "the command itself needs no shell");
 }
 
 #[test]
 fn hooks_work_with_busybox_alone() {
     let image = Image::new(Root::Busybox);
-    let hooks = ["--on-elected", "echo elected >> log", "--on-lost", "echo lost >> log", "--", "busybox", "true"];
-    let run = ["run", "--name", "e", "--on-success", "exit", "--restart", "never"];
-    assert_eq!(image.start(&[run, hooks].concat()).code(), 0);
+    let mut arguments = vec!["run", "--name", "e", "--on-success", "exit", "--restart", "never"];
+    arguments.extend(["--on-elected", "echo elected >> log", "--on-lost", "echo lost >> log"]);
+    arguments.extend(["--", "busybox", "true"]);
+
+    assert_eq!(image.start(&arguments).code(), 0);
     assert_eq!(image.place.lines("log"), ["elected", "lost"]);
 }

@@ -1,150 +1,180 @@
-//! A crontab in operation: stops, other users, other files and a container.
+//! `cron` in operation: runs that must stop, jobs of other users, a file that changes, and a container.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Place, Running, WORKER, children, descendants, outlive, wait_until, without_root};
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks};
+use dynamo_elector_rig::cli::{
+    Place, Running, Server, WORKER, children, descendants, outlive, wait_until, without_root,
+};
+use rustix::process::{Signal, geteuid, kill_process};
 
 use crate::container::{Image, Root};
+use crate::support::{PROGRAM_FAILED, has_file, pid_in};
 
-fn with_crontab(text: &str) -> Place {
+fn place_with_crontab(text: &str) -> Place {
     let place = Place::new();
     place.write("crontab", text);
     place.write("worker", WORKER);
     place
 }
 
-fn jobs(place: &Place) -> String {
-    place.run(&["jobs", "e", "list", "--json"]).stdout
-}
-
 #[test]
 fn stopped_run_is_dead_before_the_next_one() {
+    // Each run signs the journal with its scheduled time, so that the journal treats each run as a term.
+    let job = "@every 1s ELECTION_FENCING_TOKEN=$(date -d $JOB_SCHEDULED_AT +%s) sh worker";
+
     for (option, reason) in [("timeout=1s", "stopped at its timeout"), ("overlap=cancel", "cancelled")] {
-        // Each run counts as a term of the journal.
-        let place = with_crontab(&format!(
-            "#: {option}\n@every 1s ELECTION_FENCING_TOKEN=$(date -d $JOB_SCHEDULED_AT +%s) sh worker"
-        ));
+        let place = place_with_crontab(&format!("#: {option}\n{job}"));
         let _cron = place.cron(&["--stop-timeout", "300ms"]);
-        wait_until("three runs", || place.effects().chunk_by(|one, next| one.token == next.token).count() > 2);
+        wait_until("three runs", || place.effects().chunk_by(|one, next| one.token == next.token).count() >= 3);
+
         place.assert_no_overlap();
-        wait_until(reason, || jobs(&place).contains(reason));
+        wait_until(reason, || place.run("jobs e list --json").stdout.contains(reason));
     }
 }
 
 #[test]
 fn run_that_outlasts_the_drain_is_repeated_even_after_code_0() {
-    let place = with_crontab("@every 1s trap 'exit 0' TERM; echo $JOB_RUN_ID $JOB_ATTEMPT >> log; sleep 100 & wait");
+    let place =
+        place_with_crontab("@every 1s trap 'exit 0' TERM; echo $JOB_RUN_ID $JOB_ATTEMPT >> log; sleep 100 & wait");
     let options = ["--drain", "200ms", "--delivery", "at-least-once"];
     let mut first = place.cron(&options);
-    let run = place.wait_for_line("log", " 1");
+    let first_attempt = place.wait_for_line("log", " 1");
+
     first.signal(Signal::TERM);
     assert_eq!(first.code(), 0);
     let _second = place.cron(&options);
-    assert_eq!(place.wait_for_line("log", " 2"), run.replace(" 1", " 2"));
+
+    let second_attempt = place.wait_for_line("log", " 2");
+    assert_eq!(second_attempt, first_attempt.replace(" 1", " 2"), "both attempts must belong to one run");
 }
 
 #[test]
 fn lost_lease_or_second_signal_cuts_the_drain() {
-    for is_lost in [true, false] {
-        let place = with_crontab("@every 1s sh worker");
+    #[derive(Debug)]
+    enum Cause {
+        LostLease,
+        SecondSignal,
+    }
+
+    for cause in [Cause::LostLease, Cause::SecondSignal] {
+        let place = place_with_crontab("@every 1s sh worker");
         let mut cron = place.cron(&["--drain", "1h", "--stop-timeout", "1h", "--leader-file", "leads"]);
         place.wait_for_term(1);
         cron.signal(Signal::TERM);
-        wait_until("the drain", || !place.path().join("leads").exists());
-        if is_lost {
-            assert_eq!(place.run(&["unlock", "e", "--yes"]).code, 0);
-        } else {
-            cron.signal_again(Signal::TERM);
+        wait_until("the drain", || !has_file(&place, "leads"));
+
+        match cause {
+            Cause::LostLease => _ = place.run("unlock e --yes").ok(),
+            Cause::SecondSignal => cron.signal_again(Signal::TERM),
         }
-        assert_eq!(cron.code(), 0);
+
+        assert_eq!(cron.code(), 0, "{cause:?}");
         place.assert_quiet("journal");
     }
 }
 
 #[test]
 fn run_of_a_frozen_leader_is_dead_before_the_next_term() {
-    let place = with_crontab("@every 1s sh worker");
+    let place = place_with_crontab("@every 1s sh worker");
     let leader = place.cron(&[]);
     place.wait_for_term(1);
     let _follower = place.cron(&[]);
+
     place.suspend(&leader);
+
     place.assert_takeover();
 }
 
 #[test]
 fn killed_guard_ends_only_its_own_run() {
-    let place = with_crontab("@every 1s echo $PPID >> a; sleep 100\n@every 1s echo $PPID >> b; sleep 100");
+    // The parent of a job's shell is the guard of that run.
+    let place = place_with_crontab("@every 1s echo $PPID >> a; sleep 100\n@every 1s echo $PPID >> b; sleep 100");
     let _cron = place.cron(&["--timing", "economy"]);
-    let guards = ["a", "b"].map(|job| Pid::from_raw(place.wait_for_line(job, "").parse().unwrap()).unwrap());
-    outlive(&descendants(guards[0]), || kill_process(guards[0], Signal::KILL).unwrap());
-    wait_until("the next run", || place.lines("a").len() > 1);
-    assert_eq!(children(guards[1]).len(), 1);
+    let guard_of_a = pid_in(&place, "a");
+    let guard_of_b = pid_in(&place, "b");
+
+    outlive(&descendants(guard_of_a), || kill_process(guard_of_a, Signal::KILL).unwrap());
+
+    wait_until("the next run of a", || place.lines("a").len() > 1);
+    assert_eq!(children(guard_of_b).len(), 1, "the first run of b must go on");
 }
 
 #[test]
 fn reader_that_stands_still_blocks_only_the_command() {
-    let place = with_crontab("@every 1s seq 1000000; touch done\n@every 1s echo >> ticks");
-    let mut command = place.command(&["cron", "--name", "e", "crontab", "--drain", "0", "-q"]);
+    let place = place_with_crontab("@every 1s seq 1000000; touch done\n@every 1s echo >> ticks");
+    let mut command = place.command("cron --name e crontab --drain 0 -q");
+    // Nobody reads this pipe, so the output of the first job fills it.
     command.stdout(Stdio::piped());
     let mut cron = Running::start(command);
-    wait_until("the other job", || place.lines("ticks").len() > 3);
+
+    wait_until("runs of the second job", || place.lines("ticks").len() > 3);
     cron.signal(Signal::TERM);
-    assert_eq!((cron.code(), place.state("e").as_str()), (0, "released"));
-    assert!(!place.path().join("done").exists());
+
+    assert_eq!(cron.code(), 0);
+    assert_eq!(place.state("e"), "released");
+    assert!(!has_file(&place, "done"), "the first job was not blocked");
 }
 
 #[test]
 fn follower_watches_its_file_and_reports_differences() {
-    let place = with_crontab("#: name=old\n@every 1s echo >> ticks");
+    const RELOAD_FAILED: &str = r#"crontab_reload_failed{name="e"} 1"#;
+    const DIFFERS: &str = r#"crontab_differs{name="e"} 1"#;
+
+    let place = place_with_crontab("#: name=old\n@every 1s echo >> ticks");
     let _leader = place.cron(&["--timing", "economy"]);
     place.wait_for_line("ticks", "");
-    assert_eq!(place.run(&["jobs", "e", "pause", "old", "--reason", "test"]).code, 0);
+    place.run("jobs e pause old --reason test").ok();
     let _follower = place.cron(&["--watch", "--http", "unix:socket"]);
     place.wait_for_line("output", "crontab loaded");
-    let gauges = || {
-        let (mut stream, mut text) = (UnixStream::connect(place.path().join("socket")).unwrap(), String::new());
-        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
-        stream.read_to_string(&mut text).unwrap();
-        ["reload_failed", "differs"].map(|name| text.contains(&format!("crontab_{name}{{name=\"e\"}} 1")))
-    };
+    let server = Server::Unix(place.path().join("socket"));
+
     std::fs::remove_file(place.path().join("crontab")).unwrap();
     place.wait_for_line("output", "stays in force");
-    assert_eq!(gauges(), [true, false]);
+    let metrics = server.get("/metrics").body;
+    assert_contains(&metrics, RELOAD_FAILED);
+    assert_lacks(&metrics, DIFFERS);
+
     place.write("crontab", "@daily true");
     place.wait_for_line("output", "the leader has another crontab");
     place.wait_for_line("output", "the paused job old is not in the crontab");
-    assert_eq!(gauges(), [false, true]);
+    let metrics = server.get("/metrics").body;
+    assert_lacks(&metrics, RELOAD_FAILED);
+    assert_contains(&metrics, DIFFERS);
 }
 
 #[test]
 fn job_that_leaves_a_daemon_each_second_does_not_exhaust_the_machine() {
-    let place = with_crontab("@every 1s echo >> ticks; setsid sleep 1000 &");
+    let place = place_with_crontab("@every 1s echo >> ticks; setsid sleep 1000 &");
     let mut cron = place.cron(&["--timing", "economy", "--drain", "0"]);
+
+    // A single wait for 45 runs would exceed the limit of `wait_until`.
     for runs in [15, 30, 45] {
         wait_until("the runs", || place.lines("ticks").len() >= runs);
     }
     place.wait_for_line("output", "because too many runs have left processes behind");
-    // A guard and a daemon for each of 32 runs, and those of a run that begins or gives way.
+
+    // `cron` keeps a guard and a daemon for each of 32 runs. At any moment, one more run may be starting or ending.
     let processes = descendants(cron.pid());
-    assert!((60..=72).contains(&processes.len()), "{}", processes.len());
+    assert_in_range("the number of processes", processes.len(), 60..=72);
     println!("{} processes after {} runs", processes.len(), place.lines("ticks").len());
+
     outlive(&processes, || cron.signal(Signal::TERM));
     assert_eq!(cron.code(), 0);
 }
 
-const AS_DAEMON: &str = "#: name=j\n@every 1s daemon echo $(id) $HOME $LOGNAME";
+/// A crontab whose user column names the user `daemon`.
+const JOB_OF_DAEMON: &str = "#: name=j\n@every 1s daemon echo $(id) $HOME $LOGNAME";
 
 #[test]
 fn user_column_is_refused_without_root() {
-    let place = with_crontab(AS_DAEMON);
+    let place = place_with_crontab(JOB_OF_DAEMON);
     place.install();
-    let (mut command, user) = (Command::new("env"), without_root());
-    command.args(user).args(["./program", "--embedded", "other.db", "cron", "--name", "e", "--user-column", "crontab"]);
-    command.current_dir(place.path());
-    assert_eq!(place.logged(command).code(), 125);
+    let mut command = Command::new("env");
+    command.args(without_root()).current_dir(place.path());
+    command.args(["./program", "--embedded", "other.db", "cron", "--name", "e", "--user-column", "crontab"]);
+
+    assert_eq!(place.logged(command).code(), PROGRAM_FAILED);
     place.wait_for_line("output", "crontab:2: this process may not act as daemon");
 }
 
@@ -152,28 +182,38 @@ fn user_column_is_refused_without_root() {
 #[ignore = "needs root"]
 fn user_column_changes_the_user() {
     assert!(geteuid().is_root(), "this test needs root");
-    let place = with_crontab(AS_DAEMON);
+    let place = place_with_crontab(JOB_OF_DAEMON);
     place.install();
-    let expected = Command::new("sh").args(["-c", "echo j: $(id daemon) ~daemon daemon"]).output().unwrap().stdout;
+    let reference = Command::new("sh").args(["-c", "echo j: $(id daemon) ~daemon daemon"]).output().unwrap();
+    let expected = String::from_utf8(reference.stdout).unwrap();
+
     let _cron = place.cron(&["--user-column"]);
-    assert_eq!(place.wait_for_line("output", "j: "), String::from_utf8(expected).unwrap().trim());
+
+    assert_eq!(place.wait_for_line("output", "j: "), expected.trim());
 }
 
-/// The image has neither `/bin/sh` nor time zones. Its container crashes during a run, and a new one is stopped.
+/// The crontab of `docs/cron.md` runs in an image that has neither `/bin/sh` nor time zones. The first container
+/// crashes during a run. The second container repeats that run, and is stopped.
 #[test]
 fn recipe_works_on_its_second_day() {
     let image = Image::new(Root::Busybox);
-    let script = r"#!/bin/busybox sh\necho $2 $JOB_ATTEMPT >> bills\ntest -e go || /bin/busybox sleep 100\n";
-    image.build(&format!("mkdir opt && printf '{script}' > opt/bill && chmod 755 opt/bill"));
+    let place = &image.place;
+    // The job hangs unless the file `go` exists.
+    let bill = r"#!/bin/busybox sh\necho $2 $JOB_ATTEMPT >> bills\ntest -e go || /bin/busybox sleep 100\n";
+    image.build(&format!("mkdir opt && printf '{bill}' > opt/bill && chmod 755 opt/bill"));
     let crontab = include_str!("../../../docs/cron.md").split("```").find_map(|block| block.strip_prefix("text\n"));
-    image.place.write("crontab", &crontab.unwrap().replace("0 2 * * *", "* * * * * * *"));
+    place.write("crontab", &crontab.unwrap().replace("0 2 * * *", "* * * * * * *"));
     let arguments = ["cron", "--name", "e", "crontab"];
+
     let first = image.start(&arguments);
-    let run = image.place.wait_for_line("bills", "billing@");
+    let first_attempt = place.wait_for_line("bills", "billing@");
     outlive(&[first.pid()], || kill_process(first.pid(), Signal::KILL).unwrap());
-    image.place.write("go", "");
+
+    place.write("go", "");
     let second = image.start(&arguments);
-    wait_until("the next run", || image.place.lines("bills").len() > 2);
-    assert_eq!(image.place.lines("bills")[1], run.replace(" 1", " 2"));
-    assert_eq!((second.stop(Signal::TERM), image.place.state("e").as_str()), (0, "released"));
+    wait_until("the next run", || place.lines("bills").len() > 2);
+    assert_eq!(place.lines("bills")[1], first_attempt.replace(" 1", " 2"));
+
+    assert_eq!(second.stop(Signal::TERM), 0);
+    assert_eq!(place.state("e"), "released");
 }

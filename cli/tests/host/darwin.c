@@ -41,7 +41,7 @@ ssize_t write(int file, const void *bytes, size_t length) {
 #endif
 
 #ifdef FILE_IS_NO_SOCKET
-// Linux answers ECONNREFUSED.
+// A connection to a file that is no socket fails with ENOTSOCK. Linux answers ECONNREFUSED.
 int connect(int file, const struct sockaddr *address, socklen_t length) {
     struct stat status;
     const char *path = ((const struct sockaddr_un *)address)->sun_path;
@@ -54,7 +54,7 @@ int connect(int file, const struct sockaddr *address, socklen_t length) {
 #endif
 
 #ifdef GONE_CLIENTS
-// Options fail on the socket of a client that has gone. The macro's value says for how many clients they do.
+// Options fail on the socket of a client that has gone. The macro's value is the number of such clients.
 static int gone_clients = GONE_CLIENTS;
 
 int getsockopt(int file, int level, int name, void *value, socklen_t *length) {

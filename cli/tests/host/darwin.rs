@@ -16,15 +16,17 @@ pub(crate) fn imitate(place: &Place, behaviour: &str) -> PathBuf {
     place.path().join("darwin.so")
 }
 
+/// The job fails after 4,001 bytes of output, which `cron` writes to the hook. One hook reads them, and the other does
+/// not.
 #[test]
 fn input_of_a_hook_does_not_block_cron_on_a_small_pipe() {
     for (hook, told) in [("cat | wc -c >> told", "4001"), ("echo unread >> told; sleep 100", "unread")] {
         let place = Place::new();
         place.write("crontab", "@every 1s sh job\n");
         place.write("job", "printf '%4000s\\n' ''; exit 1");
-        let mut cron = place.command("cron e crontab --portable-guard --hook-timeout 3s --drain 0s");
-        cron.args(["--on-failure", hook]).env("LD_PRELOAD", imitate(&place, "SMALL_PIPES"));
-        let mut cron = place.logged(cron);
+        let mut command = place.command("cron e crontab --portable-guard --hook-timeout 3s --drain 0s");
+        command.args(["--on-failure", hook]).env("LD_PRELOAD", imitate(&place, "SMALL_PIPES"));
+        let mut cron = place.logged(command);
 
         place.wait_for_line("told", told);
         cron.signal(Signal::TERM);
@@ -44,7 +46,8 @@ fn file_in_the_place_of_the_socket_is_named() {
     assert_eq!(place.lines("notes"), ["kept"]);
 }
 
-/// A pause of 50 ms after each of these clients would add up to 100 s.
+/// On Darwin, setting up the socket of a client that has gone fails. If the server paused for 50 ms after each such
+/// failure, the pauses would add up to 100 s.
 #[test]
 fn clients_that_have_gone_do_not_delay_others() {
     const CLIENTS: usize = 2_000;
@@ -54,14 +57,16 @@ fn clients_that_have_gone_do_not_delay_others() {
         let mut serve = place.command(&format!("serve --name e --listen {address}"));
         serve.env("LD_PRELOAD", imitate(&place, &format!("GONE_CLIENTS={CLIENTS}")));
         let _serve = place.logged(serve);
-        let server = match place.wait_for_line("output", "HTTP on").split_once("http://") {
+        let announcement = place.wait_for_line("output", "HTTP on");
+        let server = match announcement.split_once("http://") {
             Some((_, address)) => Server::Tcp(address.to_owned()),
             None => Server::Unix(place.path().join("socket")),
         };
 
         let start = Instant::now();
         for _ in 0..CLIENTS {
-            assert!(server.send("GET /livez", "").is_err(), "{address}");
+            let response = server.send("GET /livez", "");
+            assert!(response.is_err(), "{address}: a client that has gone got {response:?}");
             assert!(start.elapsed() < Duration::from_secs(40), "{address}: the server pauses");
         }
         assert_eq!(server.get("/livez").status, 200, "{address}");

@@ -1,4 +1,5 @@
-//! Scripts behave under `lock` as they do alone or under `flock`, except for the differences that `docs/locks.md` lists.
+//! Scripts behave under `lock` as they do alone or under `flock`, except for the differences that `docs/locks.md`
+//! lists.
 
 mod scripts;
 
@@ -10,26 +11,29 @@ use dynamo_elector_rig::cli::{Bash, Caller, Place};
 use scripts::{DIFFERENT, SAME, Script};
 
 const THREADS: usize = 4;
-/// The time between two control keys. Without it, the kernel would merge their signals, and `lock` would count two
-/// presses of Ctrl-Z as one.
+/// The time between two control keys. Without this pause, the kernel would merge their signals, and `lock` would count
+/// two presses of Ctrl-Z as one.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All that the user of a script can see.
 #[derive(Debug, PartialEq)]
 struct Observed {
-    /// That of the calling shell.
+    /// The exit status of the calling shell.
     status: ExitStatus,
-    /// It has the status of the script too, if the calling shell has continued.
+    /// The output also has the script's exit status, if the calling shell has continued after the script.
     output: String,
+    /// The content of each file whose name ends with `.out`.
     files: BTreeMap<String, String>,
 }
 
+/// Runs a script, with `wrapper` in the place of `WRAP`.
 fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
     let place = Place::new();
     place.write("job", script.job);
-    // The second `flock` waits for the helpers that have inherited the lock of the first.
+    // The second `flock` waits for the helpers that have inherited the lock of a first `flock` in the wrapper.
     let line = format!("{}; echo next $?; flock lockfile true", script.call.replace("WRAP", wrapper));
     let mut shell = Bash::start(&place, caller, &format!("ulimit -c 0; {line}; exit"));
+
     if !script.keys.is_empty() {
         place.wait_for_line("ready", "");
         for (index, keys) in script.keys.split_inclusive(char::is_control).enumerate() {
@@ -50,6 +54,7 @@ fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
             files.insert(name, text);
         }
     }
+
     // The terminal sends its signal before it echoes the key, so the echo has no fixed place.
     Observed { status, output: output.replace("^C", "").replace("^\\", ""), files }
 }
@@ -60,7 +65,8 @@ impl Observed {
     }
 }
 
-/// Returns how a script has failed the comparison. `difference` is what only its run under `lock` must show.
+/// Runs a script with its reference and under `lock`, and describes each comparison that fails. `difference` is a text
+/// that only the run under `lock` must show. Without such a text, both runs must be equal.
 fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
     let mut failures = Vec::new();
     for &caller in script.callers {
@@ -82,6 +88,8 @@ fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
     failures
 }
 
+/// Checks the rows in several threads. `check` returns the failures of one row.
+#[track_caller]
 fn assert_no_failures<T: Sync>(rows: &[T], check: impl Fn(&T) -> Vec<String> + Sync) {
     let mut failures = Vec::new();
     std::thread::scope(|scope| {
@@ -107,11 +115,13 @@ fn differences_are_those_of_the_manual() {
     let (_, section) = include_str!("../../../docs/locks.md").split_once("## What differs under a lock").unwrap();
     let lines = section.lines().take_while(|line| !line.starts_with("## "));
     let listed: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("- **")?.split("**").next()).collect();
-    assert_eq!(listed, DIFFERENT.iter().map(|difference| difference.listed_as).collect());
+    let tested: BTreeSet<&str> = DIFFERENT.iter().map(|difference| difference.listed_as).collect();
+    assert_eq!(listed, tested);
 
     assert_no_failures(DIFFERENT, |difference| compare(&difference.script, Some(difference.lock_shows)));
 }
 
+/// The script's helpers still write its archive and its log when the script ends. `lock` must wait for them each time.
 #[test]
 fn hundred_archives_and_logs_are_whole() {
     let job = r#"exec > >(while read -r line; do echo "$(date +%s) $line"; done > log)

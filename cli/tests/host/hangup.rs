@@ -1,21 +1,42 @@
-//! `run` stops when its terminal is closed, because nobody would see that it leads. Other SIGHUPs do not stop it.
+//! `run` stops when its terminal is closed, because no user would see that it leads. Other SIGHUPs do not stop `run`.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use dynamo_elector_rig::case;
 use dynamo_elector_rig::cli::{Place, Running, built_program, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Survives SIGHUP, as a service does that reloads its settings.
+use crate::darwin::imitate;
+use crate::support::pid_in;
+
+/// A job that survives SIGHUP, as a service does that reloads its settings.
 const RELOADS: &str = "trap 'echo >> reloads' HUP; while echo >> alive; do sleep 0.05; done";
 const DIES_OF_SIGHUP: &str = "while echo >> alive; do sleep 0.05; done";
 
-/// Forwards SIGHUP to its jobs, and exits.
+/// A shell that forwards SIGHUP to its jobs, and exits.
 const INTERACTIVE_SHELL: &str = "bash --norc +o history -ic 'echo $$ > shell; sh start; true'";
-/// Ignores SIGHUP, so that `run` gets only the signals that the test sends.
+/// A shell that ignores SIGHUP, so that `run` gets only the signals that the test sends.
 const PASSIVE_SHELL: &str = "sh -c 'trap \"\" HUP; sh start; true'";
 /// `run` itself leads the session.
 const NO_SHELL: &str = "sh start";
+
+/// How `run` is started.
+#[derive(Clone, Copy)]
+struct Setup<'a> {
+    shell: &'a str,
+    /// The words before the program.
+    wrapper: &'a str,
+    /// The options of `run`.
+    options: &'a str,
+    job: &'a str,
+}
+
+impl<'a> Setup<'a> {
+    fn new(shell: &'a str, job: &'a str) -> Self {
+        Self { shell, wrapper: "", options: "", job }
+    }
+}
 
 /// `run` in a terminal.
 struct Session {
@@ -26,8 +47,7 @@ struct Session {
 }
 
 impl Session {
-    /// `wrapper` precedes the program, and `options` follow it.
-    fn start(place: Place, shell: &str, wrapper: &str, options: &str, job: &str) -> Self {
+    fn start(place: Place, Setup { shell, wrapper, options, job }: Setup) -> Self {
         let run = format!("\"$PROGRAM\" --embedded locks.db run e {options} -- sh job");
         place.write("start", &format!("echo $$ > pid; exec env --default-signal=HUP {wrapper} {run}"));
         place.write("job", job);
@@ -62,10 +82,10 @@ impl Session {
     }
 
     #[track_caller]
-    fn assert_works_on(&self) {
+    fn assert_keeps_working(&self) {
         let lines = self.place.lines("alive").len();
         wait_until("two more seconds of work", || self.place.lines("alive").len() > lines + 40);
-        assert!(self.is_running());
+        assert!(self.is_running(), "the job works, but `run` has ended");
     }
 }
 
@@ -77,41 +97,51 @@ impl Drop for Session {
     }
 }
 
-fn pid_in(place: &Place, file: &str) -> Pid {
-    Pid::from_raw(place.wait_for_line(file, "").parse().unwrap()).unwrap()
+/// The ways in which `run` gets SIGHUP and loses its terminal.
+#[derive(Debug, Clone, Copy)]
+enum Closing {
+    SignalThenClose,
+    CloseThenSignal,
+    /// An editor signals the shell, which forwards the signal, and then closes the terminal.
+    SignalShellThenClose,
+    /// The kernel signals the shell, which forwards the signal.
+    CloseUnderShell,
 }
 
-/// Four closings are one round, and the rounds alternate between the guards. `CLOSINGS` sets their total number.
+/// A round has one closing of each kind, and the rounds alternate between the guards. `CLOSINGS` sets the total number.
 #[test]
 fn run_ends_in_both_orders_of_signal_and_close() {
-    let closings: u64 = std::env::var("CLOSINGS").map_or(8, |number| number.parse().unwrap());
+    const ROUND: [Closing; 4] =
+        [Closing::SignalThenClose, Closing::CloseThenSignal, Closing::SignalShellThenClose, Closing::CloseUnderShell];
+    let closings: usize = std::env::var("CLOSINGS").map_or(8, |number| number.parse().unwrap());
 
-    for closing in 0..closings {
-        println!("closing {closing}");
-        let round = closing / 4;
-        let options = if round % 2 == 0 { "" } else { "--portable-guard" };
-        let start = |shell, job| Session::start(Place::new(), shell, "", options, job);
+    for number in 0..closings {
+        let round = number / ROUND.len();
+        let closing = ROUND[number % ROUND.len()];
+        let options = if round.is_multiple_of(2) { "" } else { "--portable-guard" };
+        let _case = case!(round, closing, options);
+        let start = |shell, job| Session::start(Place::new(), Setup { options, ..Setup::new(shell, job) });
 
         let mut session;
-        match closing % 4 {
-            0 => {
+        match closing {
+            Closing::SignalThenClose => {
                 session = start(PASSIVE_SHELL, RELOADS);
                 session.reload();
                 session.close_terminal();
             }
-            1 => {
+            Closing::CloseThenSignal => {
                 session = start(PASSIVE_SHELL, RELOADS);
                 session.close_terminal();
                 kill_process(session.run, Signal::HUP).unwrap();
             }
-            // As an editor closes its terminal.
-            2 => {
+            Closing::SignalShellThenClose => {
                 session = start(INTERACTIVE_SHELL, DIES_OF_SIGHUP);
                 kill_process(pid_in(&session.place, "shell"), Signal::HUP).unwrap();
-                std::thread::sleep(Duration::from_millis(round));
+                // Each round waits one millisecond longer, to vary the race between the signal and the close.
+                std::thread::sleep(Duration::from_millis(round as u64));
                 session.close_terminal();
             }
-            _ => {
+            Closing::CloseUnderShell => {
                 session = start(INTERACTIVE_SHELL, DIES_OF_SIGHUP);
                 session.close_terminal();
             }
@@ -123,32 +153,35 @@ fn run_ends_in_both_orders_of_signal_and_close() {
 #[test]
 fn run_ends_although_the_closed_terminal_still_opens() {
     let place = Place::new();
-    let preload = format!("LD_PRELOAD='{}'", crate::darwin::imitate(&place, "TERMINAL_STILL_OPENS").display());
-    let mut session = Session::start(place, NO_SHELL, &preload, "--portable-guard", RELOADS);
+    let preload = format!("LD_PRELOAD='{}'", imitate(&place, "TERMINAL_STILL_OPENS").display());
+    let setup = Setup { shell: NO_SHELL, wrapper: &preload, options: "--portable-guard", job: RELOADS };
+    let mut session = Session::start(place, setup);
     session.reload();
-    session.assert_works_on();
+    session.assert_keeps_working();
 
     session.close_terminal();
     session.assert_ends();
 }
 
-/// The terminal then closes without a signal, as it does for a job that was disowned.
+/// The terminal closes without a signal, as it does for a job that was disowned.
 #[test]
 fn reload_stops_nothing_even_if_the_terminal_closes_later() {
-    let mut session = Session::start(Place::new(), PASSIVE_SHELL, "", "", RELOADS);
+    let mut session = Session::start(Place::new(), Setup::new(PASSIVE_SHELL, RELOADS));
     session.reload();
     std::thread::sleep(Duration::from_secs(5));
-    session.assert_works_on();
+    session.assert_keeps_working();
 
     session.close_terminal();
-    session.assert_works_on();
+    session.assert_keeps_working();
 }
 
 #[test]
 fn run_under_nohup_outlives_its_terminal() {
     for options in ["", "--portable-guard"] {
-        let mut session = Session::start(Place::new(), INTERACTIVE_SHELL, "nohup", options, DIES_OF_SIGHUP);
+        let setup = Setup { shell: INTERACTIVE_SHELL, wrapper: "nohup", options, job: DIES_OF_SIGHUP };
+        let mut session = Session::start(Place::new(), setup);
+
         session.close_terminal();
-        session.assert_works_on();
+        session.assert_keeps_working();
     }
 }

@@ -3,74 +3,86 @@
 use std::process::Command;
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Running, WORKER, descendants, guard_of, outlive, without_root};
+use dynamo_elector_rig::checks::assert_contains;
+use dynamo_elector_rig::cli::{Place, Running, WORKER, built_program, descendants, guard_of, outlive, without_root};
 use rustix::process::{Signal, kill_process};
+use tokio::net::TcpSocket;
 
-/// As if the command had started as many processes as its user may have. This program can't start a thread then, either.
+use crate::support::{ENDED_BY_SIGTERM, PROGRAM_FAILED, run_script, wrap};
+
+/// The supervisor can't start a thread, as if its command had started as many processes as the user may have.
 #[test]
 fn supervisor_kills_what_a_dead_guard_has_left_without_a_new_thread() {
     let place = Place::new();
-    // The limit does not hold for root.
-    let user = without_root();
     place.install();
-    let program = place.command(&["run", "--name", "e", "--", "sh", "-c", WORKER]);
-    let mut command = Command::new(user[0]);
-    command.args(&user[1..]).arg("./program").args(program.get_args()).current_dir(place.path());
+    // The limit of processes does not apply to root.
+    let as_user = without_root();
+    let run = place.command(&["run", "--name", "e", "--", "sh", "-c", WORKER]);
+    let mut command = Command::new(as_user[0]);
+    command.args(&as_user[1..]).arg("./program").args(run.get_args()).current_dir(place.path());
     let leader = Running::start(command);
     place.wait_for_term(1);
-    let limit = ["prlimit", "--nproc=0", "--pid", &leader.0.id().to_string()];
-    assert!(Command::new(user[0]).args(&user[1..]).args(limit).status().unwrap().success());
+
+    run_script(&place, &format!("{} prlimit --nproc=0 --pid {}", as_user.join(" "), leader.pid()));
+
     outlive(&descendants(leader.pid()), || kill_process(guard_of(&leader), Signal::KILL).unwrap());
 }
 
-/// It can't find them, so it holds the lease until it can.
+/// A supervisor that can't open files can't find the orphans of its dead guard. It must hold the lease until it can.
 #[test]
 fn lease_is_held_while_no_file_can_be_opened() {
     let place = Place::new();
     let [leader, _follower] = place.replicas();
-    let limit = |files: &str| {
-        let pid = leader.0.id().to_string();
-        assert!(Command::new("prlimit").args([files, "--pid", &pid]).status().unwrap().success());
-    };
+    let limit_open_files =
+        |limit: u32| run_script(&place, &format!("prlimit --nofile={limit}: --pid {}", leader.pid()));
     let guard = guard_of(&leader);
-    limit("--nofile=3:");
+
+    limit_open_files(3);
     kill_process(guard, Signal::KILL).unwrap();
     std::thread::sleep(Duration::from_secs(2));
-    limit("--nofile=1000:");
+    limit_open_files(1_000);
+
     place.wait_for_term(2);
     place.assert_no_overlap();
 }
 
-/// The kernel kills whoever writes beyond the limit, also in memory. No table answers here, since that of a test is a file.
+/// The kernel kills a process that writes beyond the limit, even to a file in memory. The embedded table is a file too,
+/// so this candidate gets an endpoint that refuses connections.
 #[test]
-fn limit_of_file_sizes_does_not_kill_leader() {
+fn limit_of_file_sizes_does_not_kill_candidate() {
     let place = Place::new();
-    let mut shell = Command::new("sh");
-    shell.args(["-c", "ulimit -f 1; exec \"$@\" 2> /dev/null", "sh"]).arg(env!("CARGO_BIN_EXE_dynamo-elector"));
-    shell.args(["--region", "eu-west-1", "--endpoint-url", "http://127.0.0.1:9", "run", "--name", "e", "--", "true"]);
-    shell.env("AWS_EC2_METADATA_DISABLED", "true");
-    shell.envs([("AWS_ACCESS_KEY_ID", "x"), ("AWS_SECRET_ACCESS_KEY", "x")]).current_dir(place.path());
-    let mut program = Running::start(shell);
+    let unconnectable = TcpSocket::new_v4().unwrap();
+    unconnectable.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let endpoint = format!("http://{}", unconnectable.local_addr().unwrap());
+
+    let mut run = Command::new(built_program());
+    run.args(["--region", "eu-west-1", "--endpoint-url", &endpoint, "run", "--name", "e", "--", "true"]);
+    let mut limited = wrap(&place, &["sh", "-c", r#"ulimit -f 1; exec "$@" 2> /dev/null"#, "sh"], &run);
+    limited.envs([("AWS_ACCESS_KEY_ID", "x"), ("AWS_SECRET_ACCESS_KEY", "x"), ("AWS_EC2_METADATA_DISABLED", "true")]);
+    let mut candidate = Running::start(limited);
     std::thread::sleep(Duration::from_secs(2));
-    program.signal(Signal::TERM);
-    assert_eq!(program.code(), 128 + 15);
+
+    candidate.signal(Signal::TERM);
+    assert_eq!(candidate.code(), ENDED_BY_SIGTERM);
 }
 
 #[test]
 fn kernel_without_a_needed_call_is_refused_before_campaigning() {
     let place = Place::new();
-    for (call, verb) in [
+
+    for (missing_call, verb) in [
         ("prctl", "run --name e --restart never -- true"),
         ("prctl", "serve --name e --listen 127.0.0.1:0 --on-lost true"),
         ("timerfd_create", "lock e -- true"),
         ("prctl", "lock e -- true"),
     ] {
-        let program = place.command(&verb.split(' ').collect::<Vec<_>>());
-        let mut strace = Command::new("strace");
-        strace.args(["-f", "-o", "trace", "-e", call, "-e", &format!("inject={call}:error=ENOSYS")]);
-        strace.arg(program.get_program()).args(program.get_args()).current_dir(place.path());
-        assert_eq!((place.logged(strace).code(), place.state("e").as_str()), (125, "absent"), "{verb}");
-        let error = place.wait_for_line("output", call);
-        assert!(error.contains("--portable-guard"), "{error}");
+        let injection = format!("inject={missing_call}:error=ENOSYS");
+        let strace = ["strace", "-f", "-o", "trace", "-e", missing_call, "-e", &injection];
+
+        let exit_status = place.logged(wrap(&place, &strace, &place.command(verb))).code();
+
+        assert_eq!(exit_status, PROGRAM_FAILED, "{verb}");
+        assert_eq!(place.state("e"), "absent", "{verb}");
+        assert_contains(place.wait_for_line("output", missing_call), "--portable-guard");
     }
 }

@@ -1,7 +1,7 @@
 //! The command line on a real host: as PID 1, with other users, mounts, terminals and real programs, and under chaos.
-//! `cargo test` leaves it out: `cargo test --test host`.
+//! A plain `cargo test` leaves this suite out, and `cargo test --test host` runs it.
 //!
-//! It needs user namespaces, bash, a static busybox, cc, make, nginx, npm, python3, strace and util-linux.
+//! The suite needs user namespaces, bash, a static busybox, cc, make, nginx, npm, python3, strace and util-linux.
 //! The tests that need root are ignored; `-- --include-ignored` runs them too.
 
 #![cfg(target_os = "linux")]
@@ -18,10 +18,12 @@ mod limits;
 mod mounts;
 mod portable_guard;
 mod privileges;
+mod recipe_steps;
 mod recipes;
 mod release;
 mod reused_ids;
 mod shards;
+mod support;
 mod suspended;
 mod terminal;
 mod under_load;

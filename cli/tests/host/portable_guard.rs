@@ -1,10 +1,12 @@
-//! The limits of the portable guard. `.ci/guards` tests what it shares with the guard for Linux.
+//! The limits of the portable guard. `.ci/guards` tests what this guard shares with the guard for Linux.
 
 use std::fs::File;
-use std::process::Command;
 
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
 use dynamo_elector_rig::cli::{Place, Running, guard_of, outlive, start_on_terminal};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
+
+use crate::support::{pid_in, wrap};
 
 #[test]
 fn process_that_leaves_the_group_survives_and_does_not_keep_the_lock() {
@@ -14,8 +16,7 @@ fn process_that_leaves_the_group_survives_and_does_not_keep_the_lock() {
     assert_eq!(lock.code(), 0);
     assert_eq!(place.state("k"), "released");
 
-    let daemon = Pid::from_raw(place.lines("daemon")[0].parse().unwrap()).unwrap();
-    kill_process(daemon, Signal::KILL).unwrap();
+    kill_process(pid_in(&place, "daemon"), Signal::KILL).expect("the daemon should have survived");
 }
 
 /// A container's first process is often `sleep infinity`, which never reaps the orphans that it adopts.
@@ -23,11 +24,9 @@ fn process_that_leaves_the_group_survives_and_does_not_keep_the_lock() {
 fn zombies_that_nobody_reaps_do_not_keep_the_lock() {
     let place = Place::new();
     let lock = place.command(&["lock", "k", "--portable-guard", "--", "sh", "-c", "sleep 100 & exit 3"]);
-    let mut container = Command::new("unshare");
-    container.args(["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
-    container.args(["sh", "-c", r#"("$@"; echo $? > code) & exec sleep 100"#, "sh"]);
-    container.arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
-    let _container = Running::start(container);
+    let first_process = wrap(&place, &["sh", "-c", r#"("$@"; echo $? > code) & exec sleep 100"#, "sh"], &lock);
+    let unshare = ["unshare", "--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"];
+    let _container = Running::start(wrap(&place, &unshare, &first_process));
 
     assert_eq!(place.wait_for_line("code", ""), "3");
     assert_eq!(place.state("k"), "released");
@@ -36,21 +35,26 @@ fn zombies_that_nobody_reaps_do_not_keep_the_lock() {
 #[test]
 fn doctor_states_the_weaker_guarantee() {
     let place = Place::with_table();
-    assert!(place.run("doctor --portable-guard").stdout.contains("can outlive the lease"));
-    assert!(!place.run("doctor").stdout.contains("can outlive the lease"));
+
+    assert_contains(place.run("doctor --portable-guard").stdout, "can outlive the lease");
+    assert_lacks(place.run("doctor").stdout, "can outlive the lease");
 }
 
-/// Ignores the signals that ask it to stop, and writes until its folder is removed.
+/// A job that ignores the signals that ask it to stop, and writes until its folder is removed.
 const STUBBORN: &str = "trap '' TERM HUP; while echo work >> log; do sleep 0.05; done";
 
 /// Starts `lock` at a terminal. Only there does the command begin in a group that another process leads.
 fn lock_at_terminal(place: &Place, stop_timeout: &str, command: &str) -> (Running, File) {
     let lock = place.command(&format!("lock k --portable-guard --stop-timeout {stop_timeout} -- {command}"));
-    let mut session = Command::new("setsid");
-    session.arg("--ctty").arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
-    start_on_terminal(session)
+    start_on_terminal(wrap(place, &["setsid", "--ctty"], &lock))
 }
 
+fn kill_guard(_: &Place, lock: &Running) {
+    kill_process(guard_of(lock), Signal::KILL).unwrap();
+}
+
+/// Runs the job in a process group that the command creates itself, and injects the fault. The job must be dead before
+/// the next holder of the lock starts.
 #[track_caller]
 fn assert_own_group_dies_before_next_holder(job: &str, stop_timeout: &str, fault: impl Fn(&Place, &Running)) {
     for command in ["timeout 100 sh job", "setsid sh job"] {
@@ -94,14 +98,16 @@ fn own_group_of_the_command_dies_at_the_deadline() {
 fn own_group_of_the_command_dies_after_its_guard() {
     // The pause lets the guard report the start.
     let job = format!("sleep 0.3; {STUBBORN}");
-    assert_own_group_dies_before_next_holder(&job, "1h", |_, lock| kill_process(guard_of(lock), Signal::KILL).unwrap());
+    assert_own_group_dies_before_next_holder(&job, "1h", kill_guard);
 }
 
 #[test]
 fn leftovers_in_the_own_group_of_the_command_die_before_the_release() {
+    // The job ends without any fault, and leaves a background process.
     let job = format!("({STUBBORN}) & until test -e log; do sleep 0.01; done");
     assert_own_group_dies_before_next_holder(&job, "100ms", |_, _| {});
 
+    // The guard is killed while it waits for such a background process.
     let job = format!("(sleep 0.5; {STUBBORN}) &");
-    assert_own_group_dies_before_next_holder(&job, "1h", |_, lock| kill_process(guard_of(lock), Signal::KILL).unwrap());
+    assert_own_group_dies_before_next_holder(&job, "1h", kill_guard);
 }

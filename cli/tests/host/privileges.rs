@@ -1,32 +1,47 @@
-//! Commands that become another user, with and without the right to kill them.
+//! Commands that become another user, under a supervisor with and without the right to kill them.
+//!
+//! A *launcher* is the start of a shell line that sets the user and the capabilities of the supervisor.
 
 use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Place, Running, Server, TIMING, wait_for, wait_until};
+use dynamo_elector_rig::case;
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
+use dynamo_elector_rig::cli::{Place, Response, Running, Server, TIMING, wait_for, wait_until};
 use rustix::process::{Signal, geteuid};
 
-const NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
-const DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,\
-                      +net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap";
-/// Notes its start, and then acts until the file `hold` is gone, which goes with the folder at the latest.
+use crate::support::{ENDED_BY_SIGTERM, PROGRAM_FAILED, has_file, run_script};
+
+// User ids, as `id -u` prints them.
+const ROOT: &str = "0";
+const NOBODY: &str = "65534";
+const OTHER_USER: &str = "65533";
+
+const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
+/// The launcher for root with the default capabilities of Docker.
+const AS_IN_DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,\
+                            +setpcap,+net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap";
+
+/// The script `act`. It notes its fencing token and its user, and then writes the journal until the file `hold` is
+/// removed. At the latest, the file disappears with the test's folder.
 const ACT: &str = r#"
     echo "$ELECTION_FENCING_TOKEN $(id -u)" >> starts
     while test -e hold; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN main" >> journal; sleep 0.02; done"#;
-/// The same as another user, through a set-user-ID program.
-const ESCAPE: &str = "./become --reuid=65533 sh act";
+/// Runs `act` as [`OTHER_USER`] through a set-user-ID binary, as `sudo` does.
+const LIKE_SUDO: &str = "./become --reuid=65533 sh act";
+/// Runs `act` as [`OTHER_USER`] with the capability to change the user, as `gosu` does.
+const LIKE_GOSU: &str = "setpriv --reuid=65533 sh act";
 
-fn place() -> Place {
+fn prepared_place() -> Place {
     assert!(geteuid().is_root(), "this test needs root");
     let place = Place::new();
     place.install();
     place.write("act", ACT);
-    place.write("crontab", &format!("@every 1s {ESCAPE}\n"));
-    let script = "touch hold starts journal && chmod 666 starts journal && install -o 65533 -m 4755 $(command -v setpriv) become";
-    assert!(Command::new("sh").args(["-c", script]).current_dir(place.path()).status().unwrap().success());
+    place.write("crontab", &format!("@every 1s {LIKE_SUDO}\n"));
+    run_script(&place, "touch hold starts journal && chmod 666 starts journal");
+    run_script(&place, &format!("install -o {OTHER_USER} -m 4755 $(command -v setpriv) become"));
     place
 }
 
-/// `launcher` is a line of the shell that sets the user and the capabilities.
 fn start(place: &Place, launcher: &str, arguments: &str) -> Running {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("exec {launcher} ./program --embedded locks.db --timing {TIMING} {arguments}"));
@@ -34,26 +49,41 @@ fn start(place: &Place, launcher: &str, arguments: &str) -> Running {
     place.logged(shell)
 }
 
-fn server(place: &Place) -> Server {
-    Server::Tcp(place.wait_for_line("output", "HTTP on http://").split_once("http://").unwrap().1.to_owned())
+/// Lets all processes of `act` end by themselves.
+fn end_act(place: &Place) {
+    std::fs::remove_file(place.path().join("hold")).unwrap();
 }
 
 #[track_caller]
-fn wait_for_status(server: &Server, path: &str, status: u16) -> String {
-    wait_for(&format!("{path} is {status}"), || Some(server.get(path)).filter(|it| it.status == status)).body
+fn wait_for_server(place: &Place) -> Server {
+    let announcement = place.wait_for_line("output", "HTTP on http://");
+    let (_, address) = announcement.split_once("http://").unwrap();
+    Server::Tcp(address.to_owned())
 }
 
+#[track_caller]
+fn wait_for_status(server: &Server, path: &str, status: u16) -> Response {
+    wait_for(&format!("{path} is {status}"), || {
+        let response = server.get(path);
+        (response.status == status).then_some(response)
+    })
+}
+
+/// Each launcher lets a command change its user, and denies the supervisor the capability to kill that user's
+/// processes.
 #[test]
 #[ignore = "needs root"]
 fn process_that_could_lose_the_right_to_kill_starts_nothing() {
-    let ambient = format!("{NOBODY} --inh-caps=+setuid --ambient-caps=+setuid");
+    let nobody_with_setuid = format!("{AS_NOBODY} --inh-caps=+setuid --ambient-caps=+setuid");
+
     for launcher in [
         "setpriv --bounding-set=-all,+setuid,+setgid",
         "setpriv --bounding-set=-kill --no-new-privs",
         "unshare --map-root-user setpriv --bounding-set=-kill",
-        &ambient,
+        &nobody_with_setuid,
     ] {
-        let place = place();
+        let _case = case!(launcher);
+        let place = prepared_place();
         for verb in [
             "lock e -- touch started",
             "lock e --allow-new-privileges -- touch started",
@@ -63,59 +93,79 @@ fn process_that_could_lose_the_right_to_kill_starts_nothing() {
             "serve --name e --listen 127.0.0.1:0 --on-elected 'touch started'",
             "serve --name e --listen 127.0.0.1:0 --check 'touch started'",
         ] {
-            assert_eq!(start(&place, launcher, verb).code(), 125, "{launcher} {verb}");
+            assert_eq!(start(&place, launcher, verb).code(), PROGRAM_FAILED, "{verb}");
             place.wait_for_line("output", "but not CAP_KILL");
         }
-        assert_eq!((place.path().join("started").exists(), place.state("e").as_str()), (false, "absent"));
-        let _without_commands = start(&place, launcher, "serve --name e --listen 127.0.0.1:0 --leader-file leader");
-        wait_until("the file", || place.path().join("leader").exists());
+        assert!(!has_file(&place, "started"), "a command has started");
+        assert_eq!(place.state("e"), "absent");
+
+        // A sidecar without hooks starts no process, so it may lead.
+        let _sidecar = start(&place, launcher, "serve --name e --listen 127.0.0.1:0 --leader-file leader");
+        wait_until("the leader file", || has_file(&place, "leader"));
     }
 }
 
-/// Each command tries to become another user, and then must stop.
+/// Each command tries to become another user, and runs as its own user if that fails. In both cases SIGTERM must stop
+/// it.
 #[test]
 #[ignore = "needs root"]
 fn ordinary_container_starts_and_kills_its_command() {
-    let (gosu, none) = ("setpriv --reuid=65533 sh act", "setpriv --bounding-set=-all");
-    let ambient = format!("{NOBODY} --inh-caps=+kill --ambient-caps=+kill");
-    for (launcher, options, command, user) in [
-        (DOCKER, "", gosu, "65533"),
-        ("setpriv --bounding-set=-all,+setuid,+setgid,+kill", "", gosu, "65533"),
-        (&ambient, "--allow-new-privileges", ESCAPE, "65533"),
-        (none, "", ESCAPE, "0"),
-        ("setpriv --bounding-set=-all,+setgid", "", gosu, "0"),
-        // The bounding set is full, and gives nothing back.
-        ("setpriv --securebits=+noroot", "", gosu, "0"),
-        (NOBODY, "", ESCAPE, "65534"),
-        (NOBODY, "", "unshare --map-root-user sh act", "0"),
+    struct Case<'a> {
+        launcher: &'a str,
+        options: &'a str,
+        command: &'a str,
+        runs_as: &'a str,
+    }
+
+    let case = |launcher, command, runs_as| Case { launcher, options: "", command, runs_as };
+    let nobody_with_kill = format!("{AS_NOBODY} --inh-caps=+kill --ambient-caps=+kill");
+    for Case { launcher, options, command, runs_as } in [
+        case(AS_IN_DOCKER, LIKE_GOSU, OTHER_USER),
+        case("setpriv --bounding-set=-all,+setuid,+setgid,+kill", LIKE_GOSU, OTHER_USER),
+        Case { options: "--allow-new-privileges", ..case(&nobody_with_kill, LIKE_SUDO, OTHER_USER) },
+        case("setpriv --bounding-set=-all", LIKE_SUDO, ROOT),
+        case("setpriv --bounding-set=-all,+setgid", LIKE_GOSU, ROOT),
+        // The bounding set is full, but with `noroot` root gains no capability from that set.
+        case("setpriv --securebits=+noroot", LIKE_GOSU, ROOT),
+        case(AS_NOBODY, LIKE_SUDO, NOBODY),
+        case(AS_NOBODY, "unshare --map-root-user sh act", ROOT),
     ] {
-        let place = place();
-        let mut program = start(&place, launcher, &format!("run e {options} -- sh -c '{command} || sh act'"));
-        assert_eq!(place.wait_for_line("starts", ""), format!("1 {user}"), "{launcher} {command}");
+        let _case = case!(launcher, command);
+        let place = prepared_place();
+        let mut supervisor = start(&place, launcher, &format!("run e {options} -- sh -c '{command} || sh act'"));
+        assert_eq!(place.wait_for_line("starts", ""), format!("1 {runs_as}"));
         place.wait_for_line("journal", "");
-        program.signal(Signal::TERM);
-        assert_eq!((program.code(), place.state("e").as_str()), (143, "released"), "{launcher} {command}");
+
+        supervisor.signal(Signal::TERM);
+
+        assert_eq!(supervisor.code(), ENDED_BY_SIGTERM);
+        assert_eq!(place.state("e"), "released");
         place.assert_quiet("journal");
-        assert!(!place.lines("output").concat().contains("CAP_KILL"));
+        assert_lacks(place.lines("output").concat(), "CAP_KILL");
     }
 }
 
-/// The process is cut off from the table, and later wins the lease again.
-fn assert_survivor_is_told_and_waited_for(verb: &str, command: &str) {
-    let place = place();
-    let _program = start(&place, NOBODY, &format!("{verb} --allow-new-privileges --http 127.0.0.1:0 {command}"));
-    let server = server(&place);
-    place.wait_for_line("starts", "65533");
+/// The supervisor loses its lease in an outage, and can't kill its command. It must report the surviving process. When
+/// it wins the lease again, it must start no second command before the survivor has ended.
+fn assert_survivor_is_reported_and_waited_for(verb: &str, command: &str) {
+    let place = prepared_place();
+    let _supervisor = start(&place, AS_NOBODY, &format!("{verb} --allow-new-privileges --http 127.0.0.1:0 {command}"));
+    let server = wait_for_server(&place);
+    place.wait_for_line("starts", OTHER_USER);
     assert_eq!(server.get("/livez").status, 200);
-    let blocked = place.block_table();
-    assert!(wait_for_status(&server, "/livez", 503).contains("Operation not permitted"));
+
+    let outage = place.block_table();
+    assert_contains(wait_for_status(&server, "/livez", 503).body, "Operation not permitted");
     place.wait_for_line("output", "can't send SIGTERM to process");
     place.wait_for_line("output", "waiting for processes that can't be killed");
     place.wait_for_line("output", "--allow-new-privileges without the capability CAP_KILL");
-    drop(blocked);
+
+    drop(outage);
     place.wait_for_line("output", "nothing starts until the processes of an earlier lease have ended");
-    assert_eq!((place.lines("starts").len(), server.get("/healthz").status), (1, 503));
-    std::fs::remove_file(place.path().join("hold")).unwrap();
+    assert_eq!(place.lines("starts").len(), 1);
+    assert_eq!(server.get("/healthz").status, 503);
+
+    end_act(&place);
     wait_for_status(&server, "/livez", 200);
     wait_until("the next command", || place.lines("starts").len() > 1);
     place.assert_no_overlap();
@@ -124,62 +174,86 @@ fn assert_survivor_is_told_and_waited_for(verb: &str, command: &str) {
 #[test]
 #[ignore = "needs root"]
 fn command_that_outlives_its_lease_fails_livez_and_gets_no_twin() {
-    assert_survivor_is_told_and_waited_for("run e", &format!("-- {ESCAPE}"));
+    assert_survivor_is_reported_and_waited_for("run e", &format!("-- {LIKE_SUDO}"));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn shard_that_outlives_its_lease_fails_livez_and_gets_no_twin() {
-    assert_survivor_is_told_and_waited_for("run e --shards 1", &format!("-- {ESCAPE}"));
+    assert_survivor_is_reported_and_waited_for("run e --shards 1", &format!("-- {LIKE_SUDO}"));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn job_that_outlives_its_lease_fails_livez_and_gets_no_twin() {
-    assert_survivor_is_told_and_waited_for("cron --name e crontab", "");
+    assert_survivor_is_reported_and_waited_for("cron --name e crontab", "");
 }
 
-/// The lease is lost, or the command must stop while it is held.
+/// A supervisor that is PID 1 exits, so that the kernel kills all processes of the container.
 #[test]
 #[ignore = "needs root"]
 fn container_ends_with_a_command_that_cannot_be_killed() {
-    for (verb, is_cut_off) in [("run e", true), ("lock e", true), ("run e --max-term 3s --stop-timeout 100ms", false)] {
-        let place = place();
-        let launcher = format!("unshare --pid --kill-child --mount-proc {NOBODY} --pdeathsig=keep");
-        let mut container = start(&place, &launcher, &format!("{verb} --allow-new-privileges -- {ESCAPE}"));
+    /// Why the command must stop.
+    #[derive(Debug)]
+    enum Cause {
+        Outage,
+        /// The term is over while the supervisor still holds the lease.
+        MaxTerm,
+    }
+
+    let launcher = format!("unshare --pid --kill-child --mount-proc {AS_NOBODY} --pdeathsig=keep");
+    for (verb, cause) in [
+        ("run e", Cause::Outage),
+        ("lock e", Cause::Outage),
+        ("run e --max-term 3s --stop-timeout 100ms", Cause::MaxTerm),
+    ] {
+        let _case = case!(verb, cause);
+        let place = prepared_place();
+        let mut container = start(&place, &launcher, &format!("{verb} --allow-new-privileges -- {LIKE_SUDO}"));
         place.wait_for_line("journal", "");
-        let blocked = is_cut_off.then(|| place.block_table());
-        assert_eq!(container.code(), 125, "{verb}");
-        drop(blocked);
-        assert!(place.wait_for_line("output", "ending the container").contains("Operation not permitted"));
+
+        let outage = match cause {
+            Cause::Outage => Some(place.block_table()),
+            Cause::MaxTerm => None,
+        };
+        assert_eq!(container.code(), PROGRAM_FAILED);
+        drop(outage);
+
+        assert_contains(place.wait_for_line("output", "ending the container"), "Operation not permitted");
         place.assert_quiet("journal");
-        assert_eq!(place.state("e"), "held", "{verb}");
+        assert_eq!(place.state("e"), "held");
     }
 }
 
 #[test]
 #[ignore = "needs root"]
 fn background_process_that_cannot_be_killed_fails_livez_and_keeps_the_lease() {
-    let place = place();
-    let script = format!("{ESCAPE} & until test -s starts; do sleep 0.01; done");
+    let place = prepared_place();
+    let script = format!("{LIKE_SUDO} & until test -s starts; do sleep 0.01; done");
     let run = format!("run e --on-success exit --allow-new-privileges --http 127.0.0.1:0 -- sh -c '{script}'");
-    let mut program = start(&place, NOBODY, &run);
-    wait_for_status(&server(&place), "/livez", 503);
+    let mut supervisor = start(&place, AS_NOBODY, &run);
+
+    wait_for_status(&wait_for_server(&place), "/livez", 503);
     assert_eq!(place.state("e"), "held");
-    std::fs::remove_file(place.path().join("hold")).unwrap();
-    assert_eq!((program.code(), place.state("e").as_str()), (0, "released"));
+
+    end_act(&place);
+    assert_eq!(supervisor.code(), 0);
+    assert_eq!(place.state("e"), "released");
 }
 
 #[test]
 #[ignore = "needs root"]
 fn check_that_cannot_be_killed_has_failed() {
-    let place = place();
-    let check = format!("--check '{ESCAPE}' --check-every 100ms --check-timeout 2s --check-failures 1");
+    let place = prepared_place();
+    let check = format!("--check '{LIKE_SUDO}' --check-every 100ms --check-timeout 2s --check-failures 1");
     let run = format!("run e --allow-new-privileges --http 127.0.0.1:0 {check} -- sleep 100");
-    let _program = start(&place, NOBODY, &run);
-    let server = server(&place);
-    place.wait_for_line("starts", "65533");
+    let _supervisor = start(&place, AS_NOBODY, &run);
+    let server = wait_for_server(&place);
+    place.wait_for_line("starts", OTHER_USER);
+
     wait_until("the end of the command", || server.get("/v1/status").json()["child"]["state"] == "stopped");
+
     wait_for_status(&server, "/livez", 503);
-    assert_eq!((place.state("e").as_str(), place.lines("starts").len()), ("held", 1));
+    assert_eq!(place.state("e"), "held");
+    assert_eq!(place.lines("starts").len(), 1, "no second check may start");
 }

@@ -1,29 +1,44 @@
-//! After this program was killed, its guards release the lease: soon, and never while a process of the term lives.
+//! After a supervisor was killed, its guards release the lease: soon, and never while a process of the term lives.
 
 use std::time::Duration;
 
 use dynamo_elector_rig::cli::{Place, Running, children, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Its lease is 30 s long.
-fn leader(place: &Place, options: &[&str]) -> Running {
+/// Starts a leader whose lease of 30 s outlasts the test, and waits for its command.
+fn start_leader(place: &Place, options: &[&str]) -> Running {
     let leader = place.supervise(&[&["--timing", "economy"], options].concat(), "echo >> started; sleep 1000");
     place.wait_for_line("started", "");
     leader
 }
 
+/// Starts a leader, and waits until its first check runs. The check takes so many seconds.
+fn start_leader_with_slow_check(place: &Place, seconds: u32) -> Running {
+    let check = format!("echo >> checks; sleep {seconds}");
+    let leader = start_leader(place, &["--check", &check, "--check-every", "100ms", "--check-timeout", "1h"]);
+    place.wait_for_line("checks", "");
+    leader
+}
+
 #[track_caller]
-fn assert_no_release(place: &Place) {
+fn guard_of_check(leader: &Running) -> Pid {
+    let guards = children(leader.pid());
+    assert_eq!(guards.len(), 2, "the leader must have a guard for its command, and a younger guard for its check");
+    guards[1]
+}
+
+#[track_caller]
+fn assert_lease_stays_held(place: &Place) {
     std::thread::sleep(Duration::from_millis(1_500));
     assert_eq!(place.state("e"), "held");
 }
 
 #[track_caller]
-fn assert_release(place: &Place) {
+fn wait_for_release(place: &Place) {
     wait_until("the release", || place.state("e") == "released");
 }
 
-/// A stopped process, which goes on when the test ends, also if it fails. Otherwise it would stay for ever.
+/// A process that is stopped until this value is dropped, so that a failed test leaves no stopped process behind.
 struct Stopped(Pid);
 
 impl Stopped {
@@ -35,70 +50,74 @@ impl Stopped {
 
 impl Drop for Stopped {
     fn drop(&mut self) {
-        // It may be gone.
+        // The process may have ended.
         _ = kill_process(self.0, Signal::CONT);
     }
 }
 
-/// The guard of the command finds that the check is still there. The guard of the check is the last one.
+/// The command's guard finds that the check still runs, and leaves the release to the check's guard.
 #[test]
 fn release_waits_for_all_process_trees() {
     let place = Place::new();
-    let check = ["--check", "echo >> checks; sleep 1000", "--check-every", "100ms", "--check-timeout", "1h"];
-    let leader = leader(&place, &check);
-    place.wait_for_line("checks", "");
-    let guards = children(leader.pid());
-    assert_eq!(guards.len(), 2, "that of the command, and that of the check");
-    let stopped = Stopped::new(guards[1]);
+    let leader = start_leader_with_slow_check(&place, 1_000);
+    let stopped_guard = Stopped::new(guard_of_check(&leader));
+
     leader.signal(Signal::KILL);
-    assert_no_release(&place);
-    drop(stopped);
-    assert_release(&place);
+    assert_lease_stays_held(&place);
+
+    drop(stopped_guard);
+    wait_for_release(&place);
 }
 
-/// What it has guarded goes on, here for some seconds.
+/// The check outlives its killed guard by some seconds, so the command's guard must not release the lease.
 #[test]
 fn killed_guard_prevents_release() {
     let place = Place::new();
-    let check = ["--check", "echo >> checks; sleep 8", "--check-every", "100ms", "--check-timeout", "1h"];
-    let leader = leader(&place, &check);
-    place.wait_for_line("checks", "");
-    let guards = children(leader.pid());
-    // It can't kill the rest of the tree.
+    let leader = start_leader_with_slow_check(&place, 8);
+    let guard = guard_of_check(&leader);
+
+    // A running supervisor would kill the check when the check's guard dies.
     place.suspend(&leader);
-    kill_process(guards[1], Signal::KILL).unwrap();
+    kill_process(guard, Signal::KILL).unwrap();
     leader.signal(Signal::KILL);
-    assert_no_release(&place);
+
+    assert_lease_stays_held(&place);
 }
 
 #[test]
 fn stopped_leader_keeps_its_lease() {
     let place = Place::new();
-    let leader = leader(&place, &[]);
+    let leader = start_leader(&place, &[]);
+
     place.suspend(&leader);
-    assert_no_release(&place);
-    // Its guard lives until the hard limit.
+    assert_lease_stays_held(&place);
+
+    // The guard lives until the hard limit of the lease, so it is still there to release.
     leader.signal(Signal::KILL);
-    assert_release(&place);
+    wait_for_release(&place);
 }
 
-/// Each check has a guard and a process tree. If the leader dies while one starts, nobody knows whether it did, and the
-/// lease runs out. So it is killed during a check.
+/// Each check has a guard and a process tree. If the leader dies while it starts a check, the guards can't know whether
+/// the check runs, and they let the lease expire. So the test kills the leader during the fourth check, which hangs.
 #[test]
 fn trees_of_ended_checks_do_not_prevent_release() {
     let place = Place::new();
-    let check = ["--check", "echo >> checks; test $(wc -l < checks) -lt 4 || sleep 100", "--check-every", "50ms"];
-    let leader = leader(&place, &check);
-    wait_until("some checks", || place.lines("checks").len() >= 4);
+    let check = "echo >> checks; test $(wc -l < checks) -lt 4 || sleep 100";
+    let leader = start_leader(&place, &["--check", check, "--check-every", "50ms"]);
+    wait_until("the fourth check", || place.lines("checks").len() >= 4);
+
     leader.signal(Signal::KILL);
-    assert_release(&place);
+
+    wait_for_release(&place);
 }
 
 #[test]
 fn settle_delays_release_after_kill() {
     let place = Place::new();
-    let leader = leader(&place, &["--settle", "3500ms"]);
+    let leader = start_leader(&place, &["--settle", "3500ms"]);
+
     leader.signal(Signal::KILL);
-    assert_no_release(&place);
-    assert_release(&place);
+
+    assert_lease_stays_held(&place);
+    wait_for_release(&place);
 }

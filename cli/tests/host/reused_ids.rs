@@ -6,12 +6,15 @@ use std::process::Command;
 
 use dynamo_elector_rig::cli::{Place, start_on_terminal};
 
+use crate::support::wrap;
+
 const BOTH_GUARDS: [&[&str]; 2] = [&[], &["--portable-guard"]];
 
-/// Exits after a line on the pipe `end`. Its child leaves the process group after a line on the pipe `leave`.
+/// A command that exits after a line on the pipe `end`. Its child leaves the process group after a line on the pipe
+/// `leave`.
 const COMMAND: &str = "(read line < leave; exec setsid sleep 1000) & echo $PPID $$ > ids; read line < end";
 
-/// Starts `lock`, and defines the functions of a scenario.
+/// The start of each scenario's script. It starts `lock`, and defines the functions of a scenario.
 const SETUP: &str = r#"
 mkfifo end leave
 "$@" <&0 &
@@ -36,29 +39,28 @@ reuse() {
 }
 "#;
 
-/// An unrelated process dies of SIGUSR1, unless another signal has killed it before.
+/// The end of each scenario's script. It notes the signal of which each unrelated process dies. That signal is the
+/// script's own SIGUSR1, unless the product has killed the process before.
 const REPORT: &str = r#"
 for id in "${unrelated[@]}"; do kill -USR1 $id; wait $id; kill -l $? >> signals; done
 "#;
 
-/// Returns the names of the signals that have killed the unrelated processes.
+/// Runs a scenario, and returns the names of the signals that have killed the unrelated processes.
+#[track_caller]
 fn signals_after(scenario: &str, options: &[&str]) -> Vec<String> {
     let place = Place::new();
     let mut lock = place.command("lock k --stop-timeout 1h --settle 1h");
     lock.args(options).args(["--", "sh", "-c", COMMAND]);
 
-    let mut namespace = place.logged(in_namespace(&place, scenario, &[], &lock));
+    let mut namespace = place.logged(in_namespace(&place, scenario, &lock));
     assert_eq!(namespace.code(), 0, "{:?}", place.lines("output"));
     place.lines("signals")
 }
 
-/// `wrapper` precedes `lock`.
-fn in_namespace(place: &Place, scenario: &str, wrapper: &[&str], lock: &Command) -> Command {
-    let mut namespace = Command::new("unshare");
-    namespace.args(["--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
-    namespace.args(["bash", "-c", &format!("{SETUP}{scenario}{REPORT}"), "bash"]);
-    namespace.args(wrapper).arg(lock.get_program()).args(lock.get_args()).current_dir(place.path());
-    namespace
+/// The command that runs a scenario for `lock` in a new PID namespace.
+fn in_namespace(place: &Place, scenario: &str, lock: &Command) -> Command {
+    let script = wrap(place, &["bash", "-c", &format!("{SETUP}{scenario}{REPORT}"), "bash"], lock);
+    wrap(place, &["unshare", "--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"], &script)
 }
 
 #[test]
@@ -68,6 +70,7 @@ fn supervisor_spares_the_ids_of_a_killed_guard_and_its_command() {
         reuse $guard
         reuse $command
         while kill $supervisor; do sleep 0.5; done";
+
     for options in BOTH_GUARDS {
         assert_eq!(signals_after(scenario, options), ["USR1", "USR1"], "{options:?}");
     }
@@ -81,6 +84,7 @@ fn guard_spares_the_id_of_a_killed_supervisor() {
         reuse $supervisor
         kill -CONT $guard
         wait_until_gone $guard";
+
     for options in BOTH_GUARDS {
         assert_eq!(signals_after(scenario, options), ["USR1"], "{options:?}");
     }
@@ -99,14 +103,16 @@ fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspende
         wait $supervisor
         kill -CONT $guard
         wait_until_gone $guard";
+
     assert_eq!(signals_after(scenario, &[]), ["USR1"]);
 }
 
-/// At a terminal, a command can have processes in two groups. The id of one is free while the other keeps the lock.
+/// At a terminal, a command can have processes in two groups. One group's id is free for reuse while the other group
+/// keeps the lock.
 #[test]
 fn portable_guard_and_supervisor_spare_the_id_of_the_group_that_has_ended_first() {
-    // The command stays in the terminal's group, or leaves it. `free` is the id that then has no group.
-    for (wrapper, free) in [("env", "$command"), ("setsid", "$(cat leader)")] {
+    // The command stays in the terminal's group, or leaves it. `free_id` is the id that then has no group.
+    for (wrapper, free_id) in [("env", "$command"), ("setsid", "$(cat leader)")] {
         for victim in ["$guard", "$supervisor"] {
             let place = Place::new();
             let job = format!("cut -d ' ' -f 1 /proc/$PPID/task/$PPID/children > leader; trap '' HUP; {COMMAND}");
@@ -119,12 +125,12 @@ fn portable_guard_and_supervisor_spare_the_id_of_the_group_that_has_ended_first(
                 wait_until_gone $command
                 wait_until_gone $(cat leader)
                 sleep 1
-                reuse {free}
+                reuse {free_id}
                 kill -KILL {victim}
                 wait $supervisor
                 wait_until_gone $guard"
             );
-            let namespace = in_namespace(&place, &scenario, &["setsid", "--ctty"], &lock);
+            let namespace = in_namespace(&place, &scenario, &wrap(&place, &["setsid", "--ctty"], &lock));
             let (mut namespace, _terminal) = start_on_terminal(namespace);
 
             assert_eq!(namespace.code(), 0, "{wrapper} {victim}");

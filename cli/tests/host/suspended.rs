@@ -7,73 +7,99 @@ use std::time::Duration;
 use dynamo_elector_rig::cli::{Place, Running, descendants, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
-/// The deadline of a command that has not started yet passes while both processes are stopped.
+use crate::support::LEASE_LOST;
+
+/// The supervisor and its guard are stopped before the command has started, and resume after the lease has expired.
 #[test]
 fn command_does_not_start_after_its_lease() {
     let place = Place::new();
     let script = "echo $ELECTION_FENCING_TOKEN >> starts; sleep 100";
-    let late = place.supervise(&[], script);
-    let guard = guard_of(&late);
-    // Until then, its parent waits in the kernel and can't be suspended.
-    wait_until("its exec", || std::fs::read_to_string(format!("/proc/{guard}/cmdline")).unwrap().contains("__guard"));
+    let old_leader = place.supervise(&[], script);
+    let guard = guard_of(&old_leader);
+    // Until the guard has called `exec`, the supervisor waits in the kernel and can't be suspended.
+    let command_line = format!("/proc/{guard}/cmdline");
+    wait_until("the guard's exec", || std::fs::read_to_string(&command_line).unwrap().contains("__guard"));
+
     kill_process(guard, Signal::STOP).unwrap();
-    place.suspend(&late);
-    let _other = place.supervise(&[], script);
+    place.suspend(&old_leader);
+    let _new_leader = place.supervise(&[], script);
     place.wait_for_line("starts", "2");
+
     kill_process(guard, Signal::CONT).unwrap();
-    late.signal(Signal::CONT);
+    old_leader.signal(Signal::CONT);
     std::thread::sleep(Duration::from_millis(500));
-    // The first command may have started in time, if its guard was faster than this test.
+
+    // The first command may have started in time if its guard was faster than this test, but never after the second.
     assert_eq!(place.lines("starts").last().unwrap(), "2");
 }
 
-/// Nobody reads the messages to a stopped guard, so its socket is full at some time.
+/// A stopped guard reads no messages, so its socket fills up with the signals that the supervisor forwards.
 #[test]
 fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     let place = Place::new();
     let script = "trap '' TERM USR1; while true; do echo >> alive; sleep 0.01; done";
     let mut leader = place.supervise(&["--restart", "never"], script);
-    wait_until("the command", || !place.lines("alive").is_empty());
+    place.wait_for_line("alive", "");
+
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
     // Signals that arrive before the leader runs again count as one, so no fixed number is enough on a busy machine.
-    wait_until("the end", || {
-        // It may have ended.
+    wait_until("the end of the leader", || {
+        // The leader may have ended since the last attempt.
         _ = kill_process(leader.pid(), Signal::USR1);
         leader.0.try_wait().unwrap().is_some()
     });
+
     place.assert_quiet("alive");
 }
 
-/// As with Ctrl-Z in `dynamo-elector .. 2>&1 | less`, after the command has filled the pipe.
+/// A user presses Ctrl-Z in `dynamo-elector .. 2>&1 | less`, after the command has filled the pipe.
 #[test]
 fn command_goes_on_after_its_reader_was_suspended() {
     let place = Place::new();
     let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
     let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
-    // It resumes its whole process group, which must not have the suspended programs of other tests.
+    // The supervisor resumes its whole process group, so that group must not have the suspended processes of other
+    // tests.
     command.stderr(Stdio::piped()).process_group(0);
-    let program = Running::start(command);
+    let supervisor = Running::start(command);
     wait_until("the command", || place.lines("alive").len() > 5);
-    // The command writes whole blocks, so the pipe still has room for some lines.
+
+    // The supervisor logs a line for each signal. The command writes whole blocks, so the pipe has room for a few
+    // lines.
     for _ in 0..100 {
-        program.signal(Signal::TSTP);
+        supervisor.signal(Signal::TSTP);
         std::thread::sleep(Duration::from_millis(10));
     }
-    std::thread::sleep(Duration::from_secs(4));
+    let longer_than_lease = Duration::from_secs(4);
+    std::thread::sleep(longer_than_lease);
+
     let before = place.lines("alive").len();
-    wait_until("the same command", || place.lines("alive").len() > before);
+    wait_until("more work of the command", || place.lines("alive").len() > before);
 }
 
-/// The elector drops the work of such a term.
+/// The guard kills the job while the supervisor is suspended. When the supervisor resumes, its elector drops the work
+/// of the expired term, and the exit status must still say that the job was interrupted.
 #[test]
 fn job_that_was_killed_at_its_deadline_is_reported() {
     let place = Place::new();
-    let mut job = place.supervise(&["--on-success", "exit"], "echo >> started; sleep 100");
+    let mut supervisor = place.supervise(&["--on-success", "exit"], "echo >> started; sleep 100");
     place.wait_for_line("started", "");
-    outlive(&descendants(job.pid()), || place.suspend(&job));
+
+    outlive(&descendants(supervisor.pid()), || place.suspend(&supervisor));
     std::thread::sleep(Duration::from_millis(200));
-    job.signal(Signal::CONT);
-    assert_eq!((job.code(), place.lines("started").len()), (123, 1));
+    supervisor.signal(Signal::CONT);
+
+    assert_eq!(supervisor.code(), LEASE_LOST);
+    assert_eq!(place.lines("started").len(), 1);
+}
+
+/// The id of the thread that renews the lease. No other thread has the same name as the main thread.
+fn keeper_thread(supervisor: &Running) -> String {
+    let main_thread = supervisor.pid().to_string();
+    let threads = std::fs::read_dir(format!("/proc/{main_thread}/task")).unwrap();
+    let mut ids = threads.map(|thread| thread.unwrap().file_name().into_string().unwrap());
+    let has_name = |id: &str| std::fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"dynamo-elector\n");
+    ids.find(|id| *id != main_thread && has_name(id)).unwrap()
 }
 
 /// The thread that renews the lease gets no processor time, while the main thread sees the guard kill the command.
@@ -81,19 +107,14 @@ fn job_that_was_killed_at_its_deadline_is_reported() {
 #[ignore = "needs root"]
 fn loss_that_the_keeper_thread_notices_late_is_logged_as_a_loss() {
     let place = Place::new();
-    let run = place.logged(place.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
+    let supervisor = place.logged(place.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
     place.wait_for_line("began", "");
 
-    // The keeper thread is the only one that has the same name as the main thread.
-    let threads = std::fs::read_dir(format!("/proc/{}/task", run.pid())).unwrap();
-    let mut threads = threads.map(|thread| thread.unwrap().file_name().into_string().unwrap());
-    let has_name = |id: &str| std::fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"dynamo-elector\n");
-    let keeper = threads.find(|id| *id != run.pid().to_string() && has_name(id)).unwrap();
-
+    // `strace` holds the keeper thread in its next system call.
     let mut strace = Command::new("strace");
-    strace.args(["-q", "-o", "/dev/null", "-p", &keeper, "-e", "inject=all:delay_enter=600s"]);
+    strace.args(["-q", "-o", "/dev/null", "-p", &keeper_thread(&supervisor), "-e", "inject=all:delay_enter=600s"]);
     let strace = Running::start(strace);
-    wait_until("the end of the command", || descendants(run.pid()).is_empty());
+    wait_until("the end of the command", || descendants(supervisor.pid()).is_empty());
     std::thread::sleep(Duration::from_millis(200));
     strace.signal(Signal::TERM);
 

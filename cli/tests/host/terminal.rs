@@ -1,86 +1,109 @@
 //! Commands in a terminal, under a shell with job control.
 
 use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::{Place, Running, TIMING, children, outlive, wait_until, without_root};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
+use crate::support::pid_in;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_dynamo-elector");
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
 
-/// A terminal in which somebody types.
-struct Terminal(Running);
+/// A terminal with an interactive shell, in which `$E` is `dynamo-elector` with the place's table. The terminal's
+/// output goes to the file `screen`.
+struct Terminal {
+    script: Running,
+}
 
 impl Terminal {
-    /// Starts a shell in the folder. `user` is a command that changes the user. `$E` is `dynamo-elector`.
-    fn new(place: &Place, user: &str, program: &str) -> Self {
-        let mut terminal = Command::new("script");
-        terminal.args(["-qfc", &format!("{user} bash --norc --noediting -i"), "screen"]).current_dir(place.path());
-        terminal.env("E", format!("{program} --embedded locks.db --timing {TIMING}"));
-        Self(Running(terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap()))
+    fn open(place: &Place) -> Self {
+        Self::open_with(place, "", PROGRAM)
     }
 
-    fn shell(place: &Place) -> Self {
-        Self::new(place, "", env!("CARGO_BIN_EXE_dynamo-elector"))
+    fn open_without_root(place: &Place) -> Self {
+        place.install();
+        Self::open_with(place, &without_root().join(" "), "./program")
     }
 
-    fn write(&mut self, text: &str) {
-        self.0.0.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
+    /// `launcher` precedes the shell's command line.
+    fn open_with(place: &Place, launcher: &str, program: &str) -> Self {
+        let mut script = Command::new("script");
+        script.args(["-qfc", &format!("{launcher} bash --norc --noediting -i"), "screen"]).current_dir(place.path());
+        script.env("E", format!("{program} --embedded locks.db --timing {TIMING}"));
+        script.stdin(Stdio::piped()).stdout(Stdio::null());
+        Self { script: Running::start(script) }
+    }
+
+    fn type_keys(&mut self, keys: &str) {
+        self.script.0.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
     }
 }
 
-/// The command reads the first line, and the shell the last one. So each of them had the terminal.
+/// The command reads `ready`, and afterwards the shell reads `hello`. So each of them has had the terminal.
 #[test]
 fn ctrl_c_runs_handler_of_command_and_ends_program() {
     let place = Place::new();
-    let mut terminal = Terminal::shell(&place);
+    let mut terminal = Terminal::open(&place);
     let script = r#"trap "sleep 0.5; echo handled >> $LOG; exit 130" INT
         read word; echo $word >> $LOG; while true; do sleep 0.01; done"#;
-    for (log, command) in [("log1", "lock k"), ("log2", "run --name e")] {
-        terminal.write(&format!("export LOG={log}; $E {command} -- sh -c '{script}'; echo $? >> $LOG\nready\n"));
+
+    for (log, verb) in [("log1", "lock k"), ("log2", "run --name e")] {
+        terminal.type_keys(&format!("export LOG={log}; $E {verb} -- sh -c '{script}'; echo $? >> $LOG\nready\n"));
         wait_until("the command", || place.lines(log) == ["ready"]);
-        terminal.write(CTRL_C);
-        wait_until("the end", || place.lines(log) == ["ready", "handled", "130"]);
-        terminal.write("read word; echo $word >> $LOG\nhello\n");
+
+        terminal.type_keys(CTRL_C);
+        wait_until("the end of the program", || place.lines(log) == ["ready", "handled", "130"]);
+
+        terminal.type_keys("read word; echo $word >> $LOG\nhello\n");
         wait_until("the shell", || place.lines(log).last().is_some_and(|line| line == "hello"));
     }
 }
 
-/// On a busy machine, the command can end before anybody has told the program why.
+/// On a busy machine, the command can die of Ctrl-C before the supervisor has learnt of the key. The test forces that
+/// order: it stops the guard's first child, which leads the command's process group and reports the terminal's signals.
 #[test]
 fn ctrl_c_ends_program_even_if_its_command_was_faster() {
     let place = Place::new();
-    let mut terminal = Terminal::shell(&place);
-    terminal.write("sh -c 'echo $$ > pid; exec $E run --name e -- sh -c \"echo >> started; exec sleep 100\"'\n");
-    wait_until("the command", || !place.lines("started").is_empty());
-    let guard = children(Pid::from_raw(place.lines("pid")[0].parse().unwrap()).unwrap())[0];
-    let leader = children(guard)[0];
-    kill_process(leader, Signal::STOP).unwrap();
-    terminal.write(CTRL_C);
+    let mut terminal = Terminal::open(&place);
+    terminal.type_keys("sh -c 'echo $$ > pid; exec $E run --name e -- sh -c \"echo >> started; exec sleep 100\"'\n");
+    place.wait_for_line("started", "");
+    let guard = children(pid_in(&place, "pid"))[0];
+    let group_leader = children(guard)[0];
+
+    kill_process(group_leader, Signal::STOP).unwrap();
+    terminal.type_keys(CTRL_C);
     std::thread::sleep(Duration::from_millis(100));
-    kill_process(leader, Signal::CONT).unwrap();
-    terminal.write("echo $? >> code\n");
+    kill_process(group_leader, Signal::CONT).unwrap();
+
+    terminal.type_keys("echo $? >> code\n");
     wait_until("the shell", || place.lines("code") == ["130"]);
-    assert_eq!(place.lines("started").len(), 1);
+    assert_eq!(place.lines("started").len(), 1, "the command must not be restarted");
 }
 
-/// Otherwise, the command would stand still while its lease is renewed.
+/// A suspended command would stand still while its lease is renewed. `rest_of_line` follows the call of `lock`.
 #[track_caller]
-fn assert_ctrl_z_does_not_suspend(pipeline: &str) {
+fn assert_ctrl_z_does_not_suspend(rest_of_line: &str) {
     let place = Place::new();
-    let mut terminal = Terminal::shell(&place);
+    let mut terminal = Terminal::open(&place);
     let script = "while true; do echo >> alive; sleep 0.01; done";
-    terminal.write(&format!("$E lock k -- sh -c '{script}' {pipeline}\n"));
-    wait_until("the command", || !place.lines("alive").is_empty());
-    terminal.write(CTRL_Z);
-    wait_until("a reason", || place.lines("screen").iter().any(|line| line.contains("can't be suspended")));
-    let alive = place.lines("alive").len();
-    wait_until("a command that goes on", || place.lines("alive").len() > alive + 10);
-    terminal.write(CTRL_C);
-    terminal.write("echo >> ended\n");
-    wait_until("the shell", || !place.lines("ended").is_empty());
+    terminal.type_keys(&format!("$E lock k -- sh -c '{script}' {rest_of_line}\n"));
+    place.wait_for_line("alive", "");
+
+    terminal.type_keys(CTRL_Z);
+    place.wait_for_line("screen", "can't be suspended");
+    let before = place.lines("alive").len();
+    wait_until("more work of the command", || place.lines("alive").len() > before + 10);
+
+    // Ctrl-C still ends the command, and gives the terminal back to the shell.
+    terminal.type_keys(CTRL_C);
+    terminal.type_keys("echo >> ended\n");
+    place.wait_for_line("ended", "");
 }
 
 #[test]
@@ -88,7 +111,7 @@ fn ctrl_z_does_not_suspend_command() {
     assert_ctrl_z_does_not_suspend("");
 }
 
-/// There, the command shares its process group with others.
+/// In a pipeline, the command shares its process group with other processes.
 #[test]
 fn ctrl_z_does_not_suspend_pipeline() {
     assert_ctrl_z_does_not_suspend("| cat");
@@ -97,43 +120,55 @@ fn ctrl_z_does_not_suspend_pipeline() {
 #[test]
 fn background_job_leaves_terminal_to_shell() {
     let place = Place::new();
-    let mut terminal = Terminal::shell(&place);
-    terminal.write("$E lock k -- sh -c 'read word; echo $? >> log; sleep 100' &\n");
-    // The command could not read, and was not suspended.
+    let mut terminal = Terminal::open(&place);
+
+    terminal.type_keys("$E lock k -- sh -c 'read word; echo $? >> log; sleep 100' &\n");
+    // The command's `read` fails with status 1, and does not suspend the command.
     wait_until("the command", || place.lines("log") == ["1"]);
-    terminal.write("read word; echo $word >> log\nhello\n");
+
+    terminal.type_keys("read word; echo $word >> log\nhello\n");
     wait_until("the shell", || place.lines("log") == ["1", "hello"]);
 }
 
-/// Each process starts the next one and ends, so that it is gone before a guard without privileges could kill it.
+/// Each process of a chain starts its successor and ends, so it is gone before a guard without privileges could kill
+/// it.
 #[test]
 fn processes_that_fork_without_end_are_killed_without_privileges() {
+    const CHAINS: usize = 40;
+    const FORKS_PER_CHAIN: usize = 500;
+
     let place = Place::new();
-    place.install();
-    let mut terminal = Terminal::new(&place, &without_root().join(" "), "./program");
-    // They end with this test, which removes the folder, and after 20,000 forks.
-    let chain = "f() { test $1 -gt 0 && test -e pid && echo >> forks && f $(($1 - 1)) & }";
-    std::fs::write(place.path().join("chains"), format!("{chain}; {}sleep 60", "f 500; ".repeat(40))).unwrap();
-    terminal.write("sh -c 'echo $$ > pid; exec $E lock k -- sh chains'\n");
+    let mut terminal = Terminal::open_without_root(&place);
+    // A chain also ends when the test removes its folder.
+    let define_chain = "f() { test $1 -gt 0 && test -e pid && echo >> forks && f $(($1 - 1)) & }";
+    let start_chains = format!("f {FORKS_PER_CHAIN}; ").repeat(CHAINS);
+    place.write("chains", &format!("{define_chain}; {start_chains}sleep 60"));
+    terminal.type_keys("sh -c 'echo $$ > pid; exec $E lock k -- sh chains'\n");
     wait_until("forks", || place.lines("forks").len() > 100);
-    let program = Pid::from_raw(place.lines("pid")[0].parse().unwrap()).unwrap();
-    outlive(&children(program), || kill_process(program, Signal::KILL).unwrap());
+
+    let supervisor = pid_in(&place, "pid");
+    outlive(&children(supervisor), || kill_process(supervisor, Signal::KILL).unwrap());
+
     place.assert_quiet("forks");
-    assert!(place.lines("forks").len() < 20_000, "they have ended by themselves");
+    assert!(place.lines("forks").len() < CHAINS * FORKS_PER_CHAIN, "the chains have ended by themselves");
 }
 
-/// Runs a script under a lock, in a terminal of its own, where somebody types `hello`.
+/// Runs a script under a lock, in a terminal in which the user types `hello`. The script must print `got hello`, and
+/// exit with status 6.
 #[track_caller]
 fn assert_reads_hello(script: &str, redirection: &str) {
-    let (place, program) = (Place::new(), env!("CARGO_BIN_EXE_dynamo-elector"));
-    let line = format!("{program} --embedded locks.db lock k -- sh -c '{script}' {redirection}");
-    let mut terminal = Command::new("timeout");
-    terminal.args(["20", "script", "-qefc", &line, "/dev/null"]).current_dir(place.path());
-    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let place = Place::new();
+    let line = format!("{PROGRAM} --embedded locks.db lock k -- sh -c '{script}' {redirection}");
+    let mut command = Command::new("timeout");
+    command.args(["20", "script", "-qefc", &line, "/dev/null"]).current_dir(place.path());
+    let mut terminal = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
     terminal.stdin.as_mut().unwrap().write_all(b"hello\n").unwrap();
     let output = terminal.wait_with_output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("got hello") && output.status.code() == Some(6), "{:?}: {text}", output.status);
+
+    let screen = String::from_utf8(output.stdout).unwrap();
+    assert_contains(&screen, "got hello");
+    assert_eq!(output.status.code(), Some(6), "{screen}");
 }
 
 #[test]
@@ -141,39 +176,43 @@ fn command_reads_from_terminal() {
     assert_reads_hello("read word; test -t 0 && echo got $word; exit 6", "");
 }
 
-/// A password is read like this, for example.
+/// Programs read a password in this way, for example.
 #[test]
 fn command_with_other_stdin_reads_from_terminal() {
     assert_reads_hello("read word < /dev/tty; echo got $word; exit 6", "< /dev/null");
 }
 
-/// Otherwise, nobody would see who goes on.
+/// A supervisor that outlived its terminal would lead where no user sees it.
 #[test]
 fn program_ends_with_its_terminal() {
     let place = Place::new();
-    let program = env!("CARGO_BIN_EXE_dynamo-elector");
-    let run = "--embedded locks.db run --name e -- sh -c 'echo >> a; sleep 99'";
-    let line = format!("echo $$ > pid; exec env --default-signal=HUP {program} {run}");
-    let mut terminal = Command::new("script");
-    terminal.args(["-qefc", &line, "/dev/null"]).current_dir(place.path()).stdin(Stdio::piped());
-    let terminal = Running(terminal.spawn().unwrap());
-    wait_until("the command", || !place.lines("a").is_empty());
+    let run = "--embedded locks.db run --name e -- sh -c 'echo >> started; sleep 99'";
+    let line = format!("echo $$ > pid; exec env --default-signal=HUP {PROGRAM} {run}");
+    let mut script = Command::new("script");
+    script.args(["-qefc", &line, "/dev/null"]).current_dir(place.path()).stdin(Stdio::piped());
+    let terminal = Running::start(script);
+    place.wait_for_line("started", "");
+
     drop(terminal);
-    let process = std::path::Path::new("/proc").join(&place.lines("pid")[0]);
-    wait_until("the end", || !process.join("exe").exists());
-    assert_eq!(place.lines("a").len(), 1);
+
+    let binary = format!("/proc/{}/exe", pid_in(&place, "pid"));
+    wait_until("the end of the program", || !Path::new(&binary).exists());
+    assert_eq!(place.lines("started").len(), 1, "the command must not be restarted");
 }
 
-/// The wrapper dies of Ctrl-C before the term has ended.
+/// The command is a wrapper, which dies of Ctrl-C immediately. The job that the wrapper has started must still have
+/// time to run its handler.
 #[test]
 fn ctrl_c_leaves_job_behind_wrapper_its_time() {
     let place = Place::new();
     place.write("job", "trap 'sleep 0.3; echo done >> log; exit' INT; echo ready >> log; while :; do sleep 0.01; done");
-    let mut terminal = Terminal::shell(&place);
-    terminal.write("$E run --name e -- sh -c 'env --default-signal sh job & wait'\n");
+    let mut terminal = Terminal::open(&place);
+    terminal.type_keys("$E run --name e -- sh -c 'env --default-signal sh job & wait'\n");
     place.wait_for_line("log", "ready");
-    terminal.write(CTRL_C);
-    terminal.write("echo $? >> log\n");
+
+    terminal.type_keys(CTRL_C);
+    terminal.type_keys("echo $? >> log\n");
+
     place.wait_for_line("log", "130");
     assert_eq!(place.lines("log"), ["ready", "done", "130"]);
 }

@@ -1,30 +1,40 @@
-//! Fifty supervisors on a machine whose processors are all taken.
+//! Fifty supervisors on a machine whose processors are all busy.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::{Place, Running, TREE, outlive, tree_of};
 use rustix::process::Pid;
 
-/// The elector drops the work of a term at the hard limit. On a busy machine, that can be between the death of a guard and
-/// that of its orphans.
+use crate::support::wrap;
+
+const SUPERVISORS: usize = 50;
+const BUSY_THREADS: usize = 12;
+
+/// Starts `run` in a session of its own, as a service has, because the kernel shares the processors between sessions.
+fn start_in_own_session(place: &Place) -> Running {
+    let mut command = wrap(place, &["setsid"], &place.command(&["run", "--name", "e", "--", "sh", "-c", TREE]));
+    command.stderr(Stdio::null());
+    Running::start(command)
+}
+
+/// The elector drops the work of a term at the hard limit. On a busy machine, that moment can come after a guard has
+/// died and before the guard's orphans have.
 #[test]
 fn no_process_survives_on_a_busy_machine() {
-    let (_machine, places) = Place::alone(50);
-    // Each in a session of its own, as services have it: the kernel shares the processors between sessions.
-    let start = |place: &Place| {
-        let program = place.command(&["run", "--name", "e", "--", "sh", "-c", TREE]);
-        let mut session = Command::new("setsid");
-        session.arg(program.get_program()).args(program.get_args()).current_dir(place.path()).stderr(Stdio::null());
-        Running::start(session)
-    };
-    let leaders: Vec<Running> = places.iter().map(start).collect();
-    let tree: Vec<Pid> = leaders.iter().flat_map(tree_of).collect();
+    let (_machine, places) = Place::alone(SUPERVISORS);
+    let leaders: Vec<Running> = places.iter().map(start_in_own_session).collect();
+    let supervised: Vec<Pid> = leaders.iter().flat_map(tree_of).collect();
+
     thread::scope(|scope| {
-        let end = Instant::now() + Duration::from_secs(6);
-        (0..12).for_each(|_| _ = scope.spawn(move || while Instant::now() < end {}));
-        let mut blocked = Vec::new();
-        outlive(&tree, || blocked.extend(places.iter().map(Place::block_table)));
+        let end_of_load = Instant::now() + Duration::from_secs(6);
+        for _ in 0..BUSY_THREADS {
+            scope.spawn(move || while Instant::now() < end_of_load {});
+        }
+
+        // No leader can renew its lease while the tables are blocked, so all supervised processes must die.
+        let mut blocked_tables = Vec::new();
+        outlive(&supervised, || blocked_tables.extend(places.iter().map(Place::block_table)));
     });
 }

@@ -1,10 +1,11 @@
-//! Workers are killed and cut off, and viewers are suspended and cut off. Each statement of each view is compared with the
-//! workers' journal.
+//! Workers are killed and cut off from the table, and viewers are suspended and cut off. Each statement of each view is
+//! compared with the workers' journal.
 
 mod statements;
 mod truth;
 
 use std::io::Read;
+use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,26 +19,46 @@ use dynamo_elector_rig::server::{Distance, Faults, Server};
 use fastrand::Rng;
 use rustix::process::Signal;
 
-use crate::chaos::setting;
+use crate::chaos::{chaos_duration, chaos_seed};
 use statements::Screen;
 use truth::{Claim, Statement, now};
 
 const WORKER: &str = r#"while true; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN main" >> journal; sleep 0.1; done"#;
 const QUERIES: [&str; 4] = ["status e", "history e", "list", "doctor e"];
+/// The names of all views, in alphabetical order.
+const VIEWS: [&str; 8] = ["doctor", "history", "list", "pages of run", "status", "top", "ui", "watch"];
+/// The milliseconds that `watch` may need after a suspension to correct its last line.
+const CATCH_UP: u64 = 2_000;
 
-struct Run {
+/// What happens to the leader.
+#[derive(Clone, Copy)]
+enum Fault {
+    Stop,
+    Kill,
+    /// The leader's guard can't release the lease, because it has no network.
+    CutOffAndKill,
+    CutOff,
+}
+
+/// The state that the threads of the test share. One thread disturbs the workers, and the others are viewers.
+struct Experiment {
     aws: Aws,
     table: Server,
     is_over: AtomicBool,
     statements: Mutex<Vec<Statement>>,
 }
 
-impl Run {
+fn random_time(rng: &mut Rng, millis: Range<u64>) -> Duration {
+    Duration::from_millis(rng.u64(millis))
+}
+
+impl Experiment {
     fn command(&self, network: &Server, line: &str) -> Command {
         self.aws.command(&format!("--endpoint-url {} --timing aggressive {line}", network.url()))
     }
 
-    fn network(&self) -> Server {
+    /// Opens another port of the table, which can be cut off without the other ports.
+    fn new_network(&self) -> Server {
         self.table.open_port(Distance { round_trip: Duration::from_millis(20), ..Distance::default() })
     }
 
@@ -45,13 +66,13 @@ impl Run {
         !self.is_over.load(Ordering::SeqCst)
     }
 
-    /// The claims were true at some time between `from` and now.
-    fn note(&self, view: &'static str, from: u64, claims: Vec<Claim>) {
+    /// Records what a view has claimed. Each claim must have been true at some time between `from` and now.
+    fn record(&self, view: &'static str, from: u64, claims: Vec<Claim>) {
         let until = now();
         self.statements.lock().unwrap().extend(claims.into_iter().map(|claim| Statement { view, from, until, claim }));
     }
 
-    fn replica(&self, network: &Server, index: usize) -> Running {
+    fn start_replica(&self, network: &Server, index: usize) -> Running {
         let options =
             format!("--owner web-{index} -q run --name e --restart-limit 1000/1s --http unix:web-{index}.sock");
         let mut command = self.command(network, &options);
@@ -59,156 +80,199 @@ impl Run {
         Running::start(command)
     }
 
-    fn disturb_workers(&self, mut rng: Rng, time: Duration) {
-        let (networks, start) = ([self.network(), self.network()], Instant::now());
-        let mut replicas = [0, 1].map(|index| Some(self.replica(&networks[index], index)));
-        while start.elapsed() < time {
-            sleep(Duration::from_millis(rng.u64(4_000..14_000)));
-            let leads = |replica: &Option<Running>| replica.as_ref().is_some_and(|it| !children(it.pid()).is_empty());
-            let leader = replicas.iter().position(leads).unwrap_or_default();
-            let (fault, is_alone) = (rng.u8(..4), rng.bool());
-            if is_alone {
+    /// Runs two replicas and disturbs their leader again and again. The experiment ends with this function.
+    fn disturb_workers(&self, mut rng: Rng, duration: Duration) {
+        let networks = [self.new_network(), self.new_network()];
+        let end = Instant::now() + duration;
+        // Setting a replica to `None` kills its process.
+        let mut replicas = [0, 1].map(|index| Some(self.start_replica(&networks[index], index)));
+
+        while Instant::now() < end {
+            sleep(random_time(&mut rng, 4_000..14_000));
+            let has_guard = |replica: &Running| !children(replica.pid()).is_empty();
+            let leader =
+                replicas.iter().position(|replica| replica.as_ref().is_some_and(has_guard)).unwrap_or_default();
+            let fault = [Fault::Stop, Fault::Kill, Fault::CutOffAndKill, Fault::CutOff][usize::from(rng.u8(..4))];
+
+            // Half of the time, no follower is left to take over.
+            if rng.bool() {
                 replicas[1 - leader] = None;
             }
             match fault {
-                0 => replicas[leader].iter_mut().for_each(|replica| {
+                Fault::Stop => {
+                    let mut replica = replicas[leader].take().unwrap();
                     replica.signal(Signal::TERM);
                     replica.ended();
-                }),
-                1 => replicas[leader] = None,
-                _ => networks[leader].hang(),
+                }
+                Fault::Kill => replicas[leader] = None,
+                Fault::CutOffAndKill => {
+                    networks[leader].hang();
+                    replicas[leader] = None;
+                }
+                Fault::CutOff => networks[leader].hang(),
             }
-            // Without a network, its guard releases nothing.
-            if fault < 3 {
-                replicas[leader] = None;
-            }
-            sleep(Duration::from_millis(rng.u64(1_000..12_000)));
+
+            sleep(random_time(&mut rng, 1_000..12_000));
             for (index, replica) in replicas.iter_mut().enumerate() {
                 networks[index].set_faults(Faults::default());
-                replica.get_or_insert_with(|| self.replica(&networks[index], index));
+                if replica.is_none() {
+                    *replica = Some(self.start_replica(&networks[index], index));
+                }
             }
         }
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// Lets a process run, cuts it off and suspends it, in turns. `look` gets the time of its last resumption.
-    fn disturb_viewer(&self, mut rng: Rng, network: &Server, process: &Running, mut look: impl FnMut(u64)) {
-        let mut resumed = 0;
-        let mut look_for = |time: u64, resumed: u64| {
-            let end = Instant::now() + Duration::from_millis(time);
+    /// Alternately lets a viewer run, and cuts it off or suspends it. While the viewer is not suspended, `read_view` is
+    /// called four times a second, with the time at which the viewer was last resumed.
+    fn disturb_viewer(&self, mut rng: Rng, network: &Server, viewer: &Running, mut read_view: impl FnMut(u64)) {
+        let mut keep_reading = |duration: Duration, resumed_at: u64| {
+            let end = Instant::now() + duration;
             while self.goes_on() && Instant::now() < end {
-                look(resumed);
+                read_view(resumed_at);
                 sleep(Duration::from_millis(250));
             }
         };
+
+        let mut resumed_at = 0;
         while self.goes_on() {
-            look_for(rng.u64(2_000..9_000), resumed);
+            keep_reading(random_time(&mut rng, 2_000..9_000), resumed_at);
             if rng.bool() {
                 network.hang();
-                look_for(rng.u64(1_000..12_000), resumed);
+                keep_reading(random_time(&mut rng, 1_000..12_000), resumed_at);
                 network.set_faults(Faults::default());
             } else {
-                process.signal(Signal::STOP);
-                sleep(Duration::from_millis(rng.u64(1_000..12_000)));
-                resumed = now();
-                process.signal(Signal::CONT);
+                viewer.signal(Signal::STOP);
+                sleep(random_time(&mut rng, 1_000..12_000));
+                resumed_at = now();
+                viewer.signal(Signal::CONT);
             }
         }
     }
 
+    /// Reads the overview and the page of the election, unless the server is down.
     fn read_pages(&self, view: &'static str, socket: &str) {
         for path in ["", "election?name=e"] {
             let from = now();
             if let Ok(page) = Pages::Unix(self.aws.home().join(socket)).send(&format!("GET /ui/{path}"), "") {
-                self.note(view, from, statements::of_page(&page.body));
+                self.record(view, from, statements::of_page(&page.body));
             }
         }
     }
 
-    fn ui(&self, rng: Rng) {
-        let network = self.network();
+    fn follow_ui(&self, rng: Rng) {
+        let network = self.new_network();
         let ui = Running::start(self.command(&network, "ui --listen unix:ui.sock"));
         self.disturb_viewer(rng, &network, &ui, |_| self.read_pages("ui", "ui.sock"));
     }
 
-    fn top(&self, rng: Rng) {
-        let network = self.network();
+    fn follow_top(&self, rng: Rng) {
+        let network = self.new_network();
         let (top, mut terminal) = start_on_terminal(self.command(&network, "top"));
-        let (mut screen, mut read) = (Screen::default(), now());
+        let mut screen = Screen::default();
+        let mut read_at = now();
+
         self.disturb_viewer(rng, &network, &top, |_| {
-            let (mut bytes, from) = (Vec::new(), std::mem::replace(&mut read, now()));
-            _ = terminal.read_to_end(&mut bytes);
-            if screen.draw(&bytes) {
-                self.note("top", from, screen.claims());
+            let previous_read_at = std::mem::replace(&mut read_at, now());
+            let mut output = Vec::new();
+            // A terminal without further output returns an error.
+            _ = terminal.read_to_end(&mut output);
+            if screen.draw(&output) {
+                self.record("top", previous_read_at, screen.claims());
             }
         });
     }
 
-    /// The last line of `watch` stands until the next one.
-    fn watch(&self, rng: Rng) {
-        let network = self.network();
+    /// `watch` prints only changes, so its last line keeps making a claim until the next line.
+    fn follow_watch(&self, rng: Rng) {
+        let network = self.new_network();
         let watch = self.aws.table.logged(self.command(&network, "watch e --json"));
-        let (mut known, mut standing, mut read) = (0, Vec::new(), now());
-        self.disturb_viewer(rng, &network, &watch, |resumed| {
-            let from = std::mem::replace(&mut read, now());
-            for line in self.aws.table.lines("output").iter().skip(known) {
-                known += 1;
-                if let Some((claims, stands)) = statements::of_event(line) {
-                    self.note("watch", from, claims);
-                    standing = stands;
+        let mut lines_read = 0;
+        let mut lasting_claim = None;
+        let mut read_at = now();
+
+        self.disturb_viewer(rng, &network, &watch, |resumed_at| {
+            let previous_read_at = std::mem::replace(&mut read_at, now());
+            for line in self.aws.table.lines("output").iter().skip(lines_read) {
+                lines_read += 1;
+                if let Some(event) = statements::of_event(line) {
+                    self.record("watch", previous_read_at, event.claims);
+                    lasting_claim = Some(event.lasting_claim);
                 }
             }
-            if now() > resumed + 2_000 {
-                self.note("watch", now(), standing.clone());
+
+            if now() > resumed_at + CATCH_UP {
+                self.record("watch", now(), Vec::from_iter(lasting_claim));
             }
         });
     }
 
-    fn queries(&self, mut rng: Rng) {
-        let network = self.network();
+    /// Runs the queries in turn. Of twelve queries, one is cut off and one is suspended on average.
+    fn repeat_queries(&self, mut rng: Rng) {
+        let network = self.new_network();
         for query in QUERIES.iter().cycle().take_while(|_| self.goes_on()) {
-            let (mut command, from) = (self.command(&network, &format!("{query} --json")), now());
+            let mut command = self.command(&network, &format!("{query} --json"));
             command.stdout(Stdio::piped()).stderr(Stdio::null());
+            let started_at = now();
             let mut process = Running::start(command);
-            sleep(Duration::from_millis(rng.u64(..600)));
-            let fault = rng.u8(..12);
-            match fault {
-                0 => network.hang(),
-                1 => process.signal(Signal::STOP),
+
+            sleep(random_time(&mut rng, 0..600));
+            match rng.u8(..12) {
+                0 => {
+                    network.hang();
+                    sleep(random_time(&mut rng, 1_000..8_000));
+                    network.set_faults(Faults::default());
+                }
+                1 => {
+                    process.signal(Signal::STOP);
+                    sleep(random_time(&mut rng, 1_000..8_000));
+                    process.signal(Signal::CONT);
+                }
                 _ => {}
             }
-            sleep(Duration::from_millis(if fault < 2 { rng.u64(1_000..8_000) } else { 0 }));
-            network.set_faults(Faults::default());
-            process.signal(Signal::CONT);
+
             let mut answer = String::new();
             process.0.stdout.take().unwrap().read_to_string(&mut answer).unwrap();
             let view = query.split(' ').next().unwrap();
-            self.note(view, from, statements::of_answer(view, &answer));
+            self.record(view, started_at, statements::of_answer(view, &answer));
         }
     }
 }
 
-/// `CHAOS_SECONDS` sets the duration, and `CHAOS_SEED` what happens.
 #[test]
 fn no_view_contradicts_the_journal() {
-    let (seed, time) = (setting("CHAOS_SEED", 1), Duration::from_secs(setting("CHAOS_SECONDS", 45)));
-    let (aws, mut rng) = (Aws::start(), Rng::with_seed(seed));
+    let seed = chaos_seed();
+    let mut rng = Rng::with_seed(seed);
+    let aws = Aws::start();
     let table = Server::of(&Embedded::open(aws.table.file()).unwrap());
-    let run = &Run { aws, table, is_over: AtomicBool::new(false), statements: Mutex::default() };
+    let experiment = &Experiment { aws, table, is_over: AtomicBool::new(false), statements: Mutex::default() };
+    let place = &experiment.aws.table;
+
     std::thread::scope(|scope| {
-        let of_workers = rng.fork();
-        scope.spawn(move || run.disturb_workers(of_workers, time));
-        wait_until("the first term", || !run.aws.table.effects().is_empty());
-        for viewer in [Run::ui, Run::top, Run::watch, Run::queries, Run::queries] {
+        let rng_of_workers = rng.fork();
+        scope.spawn(move || experiment.disturb_workers(rng_of_workers, chaos_duration(45)));
+        wait_until("the first term", || !place.effects().is_empty());
+
+        for viewer in [
+            Experiment::follow_ui,
+            Experiment::follow_top,
+            Experiment::follow_watch,
+            Experiment::repeat_queries,
+            Experiment::repeat_queries,
+        ] {
             let rng = rng.fork();
-            scope.spawn(move || viewer(run, rng));
+            scope.spawn(move || viewer(experiment, rng));
         }
-        while run.goes_on() {
-            run.read_pages("pages of run", "web-0.sock");
+        while experiment.goes_on() {
+            experiment.read_pages("pages of run", "web-0.sock");
             sleep(Duration::from_millis(500));
         }
     });
-    let history = run.aws.table.run("history e --json").json();
+
     println!("seed {seed}");
-    truth::compare(&run.statements.lock().unwrap(), &run.aws.table.effects(), &history);
+    let history = place.run("history e --json").json();
+    let statements = experiment.statements.lock().unwrap();
+    truth::assert_all_true(&statements, &place.effects(), &history);
+    // `Claim::Unknown` is always true, so a view that claims nothing else would pass unnoticed.
+    assert_eq!(truth::views_that_name_a_leader_or_none(&statements), VIEWS);
 }

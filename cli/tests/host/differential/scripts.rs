@@ -1,8 +1,11 @@
-//! The table of scripts. Files whose names end with `.out` are compared.
+//! The tables of scripts. The comparison covers a script's output, and the files whose names end with `.out`.
 
 use dynamo_elector_rig::cli::Caller::{self, Prompt, ScriptAtTerminal, ScriptWithoutTerminal};
 
 const CTRL_C: &str = "\x03";
+const CTRL_Z: &str = "\x1a";
+const CTRL_BACKSLASH_TWICE: &str = "\x1c\x1c";
+const CTRL_C_AND_THREE_CTRL_Z: &str = "\x03\x1a\x1a\x1a";
 const AT_TERMINAL: &[Caller] = &[ScriptAtTerminal, Prompt];
 const IN_SCRIPT: &[Caller] = &[ScriptWithoutTerminal, ScriptAtTerminal];
 
@@ -13,8 +16,9 @@ pub(super) struct Script {
     pub(super) job: &'static str,
     /// A part of the reference's output or files, which proves that the script works.
     pub(super) shows: &'static str,
+    /// The wrapper with which `lock` is compared. The default, `env`, runs the script as if it were alone.
     pub(super) reference: &'static str,
-    /// What is typed when the file `ready` has a line. Then the file `typed` appears.
+    /// The keys that the test types once the file `ready` has a line. Afterwards the test creates the file `typed`.
     pub(super) keys: &'static str,
     pub(super) callers: &'static [Caller],
     /// The options of `lock`.
@@ -23,11 +27,13 @@ pub(super) struct Script {
     pub(super) guards: &'static [&'static str],
 }
 
+/// A script that consists of the calling shell's line alone.
 const fn call(call: &'static str, shows: &'static str) -> Script {
     let callers = &[ScriptWithoutTerminal, ScriptAtTerminal, Prompt];
     Script { call, job: "", shows, reference: "env", keys: "", callers, options: "", guards: &[""] }
 }
 
+/// A script in the file `job`. Bash runs that file, unless [`Script::called`] gives another line.
 const fn job(job: &'static str, shows: &'static str) -> Script {
     Script { job, ..call("WRAP bash job", shows) }
 }
@@ -63,13 +69,14 @@ impl Script {
     }
 }
 
-/// Prints the blocked and the ignored signals up to 28. The C library keeps some higher ones for itself.
+/// A program for `sed` that prints the blocked and the ignored signals up to 28. The C library reserves higher signals.
 const SIGNALS: &str = r"s/^Sig(Blk|Ign).*(.{7})$/\1 \2/p";
 const WAITS_FOR_KEYS: &str =
     "sleep 0.3; echo > ready; until test -e typed; do sleep 0.1; done; sleep 0.5; echo survived";
 const SLEEPS: &str = "echo started; sleep 0.3; exec sh -c 'echo > ready; exec sleep 20'";
 /// `timeout` signals its whole process group when it gets SIGALRM.
 const STOPS_GROUP: &str = "timeout 60 WRAP bash job & until test -e ready; do sleep 0.1; done; kill -ALRM $!; wait $!";
+/// A Python program that needs three seconds to save its state after Ctrl-C.
 const CANCELS_QUERY: &str = "import pathlib, time
 time.sleep(0.3)
 try:
@@ -90,13 +97,14 @@ const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPI
 const CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
     echo \$PPID > terminal; WRAP bash job; true'" /dev/null &> /dev/null &
     until test -e ready; do sleep 0.1; done; kill -KILL $(cat terminal)"#;
-/// The same, but the shell gets SIGHUP first, as in an editor.
+/// Like [`CLOSES_TERMINAL`], but the shell gets SIGHUP first, as in the terminal of an editor.
 const SIGNALS_THEN_CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
     echo \$PPID > terminal; echo \$\$ > shell; WRAP bash job; true'" /dev/null &> /dev/null &
     until test -e ready; do sleep 0.1; done; kill -HUP $(cat shell); kill -KILL $(cat terminal) 2> /dev/null; true"#;
 const IGNORES_SIGHUP: &str = "trap '' HUP; trap 'kill $!; echo stopped > work.out; exit' TERM
     sleep 0.3; sleep 3 & echo > ready; wait; echo survived > work.out";
 
+/// The scripts that must behave under `lock` exactly as under their reference.
 pub(super) const SAME: &[Script] = &[
     // Status and streams.
     job("echo out; echo error >&2; exit 3", "next 3").called("WRAP bash job 2> error.out"),
@@ -124,7 +132,7 @@ pub(super) const SAME: &[Script] = &[
     job("timeout 0.1 sleep 20", "next 124"),
     job("all: a b\na b:\n\t@echo made > $@.out\nouter:\n\t+@$(W) make -sf job", "made")
         .called("make -sj2 -f job outer W=\"WRAP\""),
-    // What the command inherits. The first caller closes the terminals that it has inherited from other tests.
+    // What the command inherits. The first script's caller closes the terminals that it has inherited from other tests.
     call("for fd in {3..99}; do exec {fd}>&-; done; WRAP ls /proc/self/fd 7< job 9> nine.out", "7"),
     call("WRAP cat <(echo substituted)", "substituted"),
     call("WRAP grep -h flags /proc/self/fdinfo/{0,1,2}", "flags"),
@@ -175,15 +183,17 @@ pub(super) const SAME: &[Script] = &[
     job("trap 'exit 130' INT; sleep 0.3; echo > ready; while :; do sleep 0.1; done", "next 130").typing(CTRL_C),
     job(WAITS_FOR_KEYS, "survived")
         .called("WRAP env --ignore-signal=QUIT bash job")
-        .typing("\x1c\x1c")
+        .typing(CTRL_BACKSLASH_TWICE)
         .with_both_guards(),
     job(WAITS_FOR_KEYS, "survived").called("trap '' INT; WRAP bash job").typing(CTRL_C),
 ];
 
+/// A script that behaves differently under `lock`, in a way that the manual lists.
 pub(super) struct Difference {
-    /// The bold words of its item in the manual.
+    /// The bold words that begin the item in the manual's list.
     pub(super) listed_as: &'static str,
     pub(super) script: Script,
+    /// A text that appears in the output or files under `lock`, and not under the reference.
     pub(super) lock_shows: &'static str,
 }
 
@@ -210,14 +220,14 @@ pub(super) const DIFFERENT: &[Difference] = &[
     },
     Difference {
         listed_as: "The command can't be suspended",
-        script: job(WAITS_FOR_KEYS, "Stopped").called("WRAP bash job; kill -9 %1").typing("\x1a").only(&[Prompt]),
+        script: job(WAITS_FOR_KEYS, "Stopped").called("WRAP bash job; kill -9 %1").typing(CTRL_Z).only(&[Prompt]),
         lock_shows: "survived",
     },
     Difference {
         listed_as: "The command can't be suspended",
         script: job("trap '' INT; sleep 0.3; echo > ready; sleep 20", "Stopped")
             .called("WRAP bash job; echo status $?; kill -9 %1")
-            .typing("\x03\x1a\x1a\x1a")
+            .typing(CTRL_C_AND_THREE_CTRL_Z)
             .only(&[Prompt])
             .with_both_guards(),
         lock_shows: "status 143",

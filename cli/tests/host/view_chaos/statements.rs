@@ -7,25 +7,39 @@ use serde_json::Value;
 
 use super::truth::{Claim, LEASE};
 
-/// Such as `3.2 s` or `20 ms`.
-fn millis(text: &str) -> Option<u64> {
+/// The claim of a view that has just read the table and found no leader.
+const NOBODY_LEADS: Claim = Claim::Nobody { read_age: 0 };
+
+/// Parses a duration such as `3.2 s` or `20 ms`.
+fn parse_millis(text: &str) -> Option<u64> {
     let (number, unit) = text.trim().split_once(' ')?;
-    let seconds = number.parse::<f64>().ok()? * [("ms", 0.001), ("s", 1.0)].iter().find(|it| it.0 == unit)?.1;
+    let seconds_per_unit = match unit {
+        "ms" => 0.001,
+        "s" => 1.0,
+        _ => return None,
+    };
+    let seconds = number.parse::<f64>().ok()? * seconds_per_unit;
     Duration::from_secs_f64(seconds).as_millis().try_into().ok()
 }
 
-fn between<'a>(text: &'a str, from: &str, until: &str) -> Option<&'a str> {
-    Some(text.split_once(from)?.1.split_once(until)?.0)
+fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(start)?;
+    let (inner, _) = rest.split_once(end)?;
+    Some(inner)
 }
 
-/// The answer of a query with `--json`. An error claims nothing.
+/// The claims in the answer of a query with `--json`. A query that has failed claims nothing.
 pub(super) fn of_answer(view: &str, answer: &str) -> Vec<Claim> {
     let Ok(answer) = serde_json::from_str::<Value>(answer) else { return vec![Claim::Unknown] };
     match view {
         "status" => of_record(&answer),
         "list" => of_record(&answer["records"][0]),
         "history" => answer["terms"].as_array().unwrap().iter().flat_map(of_term).collect(),
-        _ => answer["checks"].as_array().unwrap().iter().filter(|it| it["check"] == "record").map(of_check).collect(),
+        "doctor" => {
+            let checks = answer["checks"].as_array().unwrap();
+            checks.iter().filter(|check| check["check"] == "record").map(of_check).collect()
+        }
+        _ => panic!("{view} is no query"),
     }
 }
 
@@ -33,8 +47,8 @@ fn of_record(record: &Value) -> Vec<Claim> {
     let token = record["fencing_token"].as_u64().unwrap();
     match record["state"].as_str().unwrap() {
         "held" => vec![Claim::Leads(token)],
-        "expired" => vec![Claim::Nobody(0), Claim::Ended(token), Claim::Silent(token)],
-        "released" => vec![Claim::Nobody(0), Claim::Ended(token)],
+        "expired" => vec![NOBODY_LEADS, Claim::Ended(token), Claim::EndedWithoutRelease(token)],
+        "released" => vec![NOBODY_LEADS, Claim::Ended(token)],
         _ => vec![Claim::Unknown],
     }
 }
@@ -44,97 +58,157 @@ fn of_term(term: &Value) -> Vec<Claim> {
     if term["is_leader"] == true {
         return vec![Claim::Leads(token)];
     }
-    // After a silence, the time counts from the last heartbeat.
-    let (is_silent, gap) = (term["is_released"] == false, term["no_leader_ms"].as_u64());
-    let gap = gap.map(|time| Claim::Gap(token, time.saturating_sub(if is_silent { LEASE } else { 0 })));
-    [Some(Claim::Ended(token)), is_silent.then_some(Claim::Silent(token)), gap].into_iter().flatten().collect()
-}
 
-fn of_check(check: &Value) -> Claim {
-    let what = check["what"].as_str().unwrap_or_default();
-    match what.rsplit_once("fencing token ").and_then(|(_, token)| token.parse().ok()) {
-        Some(token) if check["result"] == "ok" => Claim::Leads(token),
-        _ if what.contains("no process") => Claim::Nobody(0),
-        _ => Claim::Unknown,
+    let mut claims = vec![Claim::Ended(token)];
+    let mut gap = term["no_leader_ms"].as_u64();
+    if term["is_released"] == false {
+        claims.push(Claim::EndedWithoutRelease(token));
+        // Without a release, the gap counts from the last heartbeat, and so it may include one lease of work.
+        gap = gap.map(|length| length.saturating_sub(LEASE));
     }
-}
-
-/// What a line of `watch --json` claims at its time, and what it goes on claiming. `None` if it changes nothing.
-pub(super) fn of_event(line: &str) -> Option<(Vec<Claim>, Vec<Claim>)> {
-    let event: Value = serde_json::from_str(line).unwrap();
-    let (claim, standing) = match (event["event"].as_str()?, event["leader"]["fencing_token"].as_u64()) {
-        ("leader_changed" | "leader_unchanged", Some(token)) => (Claim::Leads(token), Claim::Leads(token)),
-        // A line waits for the reason of the last end.
-        ("leader_changed" | "leader_unchanged", None) => (Claim::Nobody(1_000), Claim::Nobody(2 * LEASE)),
-        ("leader_unknown" | "store_failed", _) => (Claim::Unknown, Claim::Unknown),
-        _ => return None,
-    };
-    let ended = event["previous"]["fencing_token"].as_u64();
-    let silent = ended.filter(|_| event["previous"]["is_released"] == false);
-    let claims = [Some(claim), ended.map(Claim::Ended), silent.map(Claim::Silent)];
-    Some((claims.into_iter().flatten().collect(), vec![standing]))
-}
-
-fn text_of(html: &str) -> String {
-    format!("<{html}").split('<').filter_map(|part| Some(part.split_once('>')?.1)).collect()
-}
-
-/// The overview, or the page of the election.
-pub(super) fn of_page(page: &str) -> Vec<Claim> {
-    let Some(leader) = between(page, "data-leader=\"", "\"") else { return Vec::new() };
-    let token = between(page, "<dt>Fencing token</dt><dd>", "<")
-        .or_else(|| between(page, "data-title=\"Fencing token\">", "<"));
-    let read = page.split_once("checked <time").and_then(|(_, time)| between(time, "data-ago=\"", "\"")?.parse().ok());
-    let age = read.unwrap_or(0);
-    let mut claims = vec![match token.and_then(|token| token.parse().ok()) {
-        Some(token) if leader.starts_with("web-") => Claim::Leads(token),
-        _ if page.contains(">no leader<") || page.contains(">none (") => Claim::Nobody(age),
-        _ => Claim::Unknown,
-    }];
-    let (terms, mut tokens) =
-        (between(page, "<table class=\"terms\"", "</table>").unwrap_or_default(), BTreeSet::new());
-    for row in terms.split("<tr").skip(2) {
-        let cells: Vec<_> = row.split("<td").skip(1).map(text_of).collect();
-        let (token, end) = (cells[0].parse().unwrap(), cells[3].as_str());
-        claims.extend((!tokens.insert(token)).then_some(Claim::Twice(token)));
-        claims.push(match end {
-            "current" => Claim::Leads(token),
-            "unknown" => Claim::Unknown,
-            _ => Claim::Ended(token),
-        });
-        claims.extend((end.starts_with("died") || end.starts_with("crashed")).then_some(Claim::Silent(token)));
-        // An upper bound may include one lease of work, and no more.
-        let bounded = cells[4].strip_prefix("at most ").and_then(millis).map(|time| time.saturating_sub(LEASE));
-        let gap = bounded.or_else(|| millis(cells[4].trim_start_matches("at least ")));
-        claims.extend(gap.map(|time| Claim::Gap(token, time)));
+    if let Some(length) = gap {
+        claims.push(Claim::Gap { after: token, length });
     }
     claims
 }
 
-/// As much of a terminal as `top` needs.
+fn of_check(check: &Value) -> Claim {
+    let finding = check["what"].as_str().unwrap_or_default();
+    let token = finding.rsplit_once("fencing token ").and_then(|(_, token)| token.parse().ok());
+    match token {
+        Some(token) if check["result"] == "ok" => Claim::Leads(token),
+        _ if finding.contains("no process") => NOBODY_LEADS,
+        _ => Claim::Unknown,
+    }
+}
+
+/// What a line of `watch --json` claims.
+pub(super) struct Event {
+    /// The claims about the time at which the line was printed.
+    pub(super) claims: Vec<Claim>,
+    /// The claim that stands until the next line.
+    pub(super) lasting_claim: Claim,
+}
+
+/// Returns `None` for a line that says nothing about the leader.
+pub(super) fn of_event(line: &str) -> Option<Event> {
+    let line: Value = serde_json::from_str(line).unwrap();
+    let lasting = |claim: Claim| Event { claims: vec![claim], lasting_claim: claim };
+    let mut event = match line["event"].as_str()? {
+        "leader_changed" | "leader_unchanged" => match line["leader"]["fencing_token"].as_u64() {
+            Some(token) => lasting(Claim::Leads(token)),
+            // `watch` delays such a line while it waits for the reason of the last term's end.
+            None => Event {
+                claims: vec![Claim::Nobody { read_age: 1_000 }],
+                lasting_claim: Claim::Nobody { read_age: 2 * LEASE },
+            },
+        },
+        "leader_unknown" | "store_failed" => lasting(Claim::Unknown),
+        _ => return None,
+    };
+
+    if let Some(previous) = line["previous"]["fencing_token"].as_u64() {
+        event.claims.push(Claim::Ended(previous));
+        if line["previous"]["is_released"] == false {
+            event.claims.push(Claim::EndedWithoutRelease(previous));
+        }
+    }
+    Some(event)
+}
+
+/// The text of an HTML fragment that begins inside a tag.
+fn without_tags(fragment: &str) -> String {
+    fragment.split('<').filter_map(|part| part.split_once('>')).map(|(_tag, text)| text).collect()
+}
+
+/// The claims of the overview, or of the election's page.
+pub(super) fn of_page(page: &str) -> Vec<Claim> {
+    let Some(leader) = between(page, "data-leader=\"", "\"") else { return Vec::new() };
+    let token = between(page, "<dt>Fencing token</dt><dd>", "<")
+        .or_else(|| between(page, "data-title=\"Fencing token\">", "<"));
+    let read_age = page.split_once("checked <time").and_then(|(_, time)| between(time, "data-ago=\"", "\""));
+    let read_age = read_age.and_then(|age| age.parse().ok()).unwrap_or(0);
+
+    let about_leader = match token.and_then(|token| token.parse().ok()) {
+        Some(token) if leader.starts_with("web-") => Claim::Leads(token),
+        _ if page.contains(">no leader<") || page.contains(">none (") => Claim::Nobody { read_age },
+        _ => Claim::Unknown,
+    };
+    let mut claims = vec![about_leader];
+    if let Some(table) = between(page, "<table class=\"terms\"", "</table>") {
+        claims.extend(of_table_of_terms(table));
+    }
+    claims
+}
+
+fn of_table_of_terms(table: &str) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    let mut listed = BTreeSet::new();
+    // The first two parts are the text before the first row, and the row of headings.
+    for row in table.split("<tr").skip(2) {
+        let cells: Vec<String> = row.split("<td").skip(1).map(without_tags).collect();
+        let [token, _, _, end, gap, ..] = &cells[..] else { panic!("a row has too few cells: {row}") };
+        let token = token.parse().unwrap();
+        if !listed.insert(token) {
+            claims.push(Claim::ListedTwice(token));
+        }
+
+        claims.push(match end.as_str() {
+            "current" => Claim::Leads(token),
+            "unknown" => Claim::Unknown,
+            _ => Claim::Ended(token),
+        });
+        if end.starts_with("died") || end.starts_with("crashed") {
+            claims.push(Claim::EndedWithoutRelease(token));
+        }
+
+        let gap = match gap.strip_prefix("at most ") {
+            // An upper bound may include one lease of work, and no more.
+            Some(bound) => parse_millis(bound).map(|length| length.saturating_sub(LEASE)),
+            None => parse_millis(gap.trim_start_matches("at least ")),
+        };
+        if let Some(length) = gap {
+            claims.push(Claim::Gap { after: token, length });
+        }
+    }
+    claims
+}
+
+/// A terminal emulator that understands just enough for the output of `top`.
 #[derive(Default)]
 pub(super) struct Screen {
     cells: Vec<Vec<char>>,
-    /// The bytes of a picture that is not complete.
-    rest: Vec<u8>,
+    /// The bytes of a frame that is not complete yet.
+    pending: Vec<u8>,
 }
 
 impl Screen {
-    /// Returns whether a picture was completed. Each one ends by hiding the cursor.
-    pub(super) fn draw(&mut self, bytes: &[u8]) -> bool {
-        const END: &[u8] = b"\x1b[?25l";
-        self.rest.extend(bytes);
-        let Some(end) = self.rest.windows(END.len()).rposition(|window| window == END) else { return false };
-        let pictures = String::from_utf8(self.rest.drain(..end + END.len()).collect()).unwrap();
-        self.cells.resize(24, vec![' '; 80]);
-        let (mut line, mut column) = (0, 0);
-        for part in pictures.split("\x1b[").skip(1) {
-            let (command, text) = part.split_at(part.find(|c: char| c.is_ascii_alphabetic()).unwrap() + 1);
-            if let Some((y, x)) = command.strip_suffix('H').and_then(|place| place.split_once(';')) {
-                (line, column) = (y.parse::<usize>().unwrap() - 1, x.parse::<usize>().unwrap() - 1);
+    const ROWS: usize = 24;
+    const COLUMNS: usize = 80;
+    /// The row in which `top` lists the only election.
+    const ELECTION_ROW: usize = 3;
+    /// `top` ends each frame by hiding the cursor.
+    const END_OF_FRAME: &[u8] = b"\x1b[?25l";
+
+    /// Draws all frames that this output completes, and returns whether there was any.
+    pub(super) fn draw(&mut self, output: &[u8]) -> bool {
+        self.pending.extend(output);
+        let mut windows = self.pending.windows(Self::END_OF_FRAME.len());
+        let Some(last_end) = windows.rposition(|window| window == Self::END_OF_FRAME) else { return false };
+        let frames = String::from_utf8(self.pending.drain(..last_end + Self::END_OF_FRAME.len()).collect()).unwrap();
+
+        self.cells.resize(Self::ROWS, vec![' '; Self::COLUMNS]);
+        let mut row = 0;
+        let mut column = 0;
+        for part in frames.split("\x1b[").skip(1) {
+            // An escape sequence ends with its first letter. `ROW;COLUMN` with an H moves the cursor, counting from 1.
+            let (sequence, text) = part.split_at(part.find(|c: char| c.is_ascii_alphabetic()).unwrap() + 1);
+            if let Some((y, x)) = sequence.strip_suffix('H').and_then(|position| position.split_once(';')) {
+                row = y.parse::<usize>().unwrap() - 1;
+                column = x.parse::<usize>().unwrap() - 1;
             }
-            for letter in text.chars() {
-                self.cells[line][column] = letter;
+            for character in text.chars() {
+                self.cells[row][column] = character;
                 column += 1;
             }
         }
@@ -142,24 +216,39 @@ impl Screen {
     }
 
     pub(super) fn claims(&self) -> Vec<Claim> {
-        let lines: Vec<String> = self.cells.iter().map(String::from_iter).collect();
-        let row = &lines[3];
-        let age = between(row, "checked ", " ago").and_then(millis).unwrap_or(0);
-        let mut claims = vec![match row.split_whitespace().collect::<Vec<_>>()[..] {
-            [_, "e", leader, token, ..] if leader.starts_with("web-") => Claim::Leads(token.parse().unwrap()),
-            [_, "e", "no" | "none", ..] => Claim::Nobody(age),
-            _ => Claim::Unknown,
-        }];
-        for line in lines.iter().filter(|line| line.starts_with(" web-")) {
-            let token =
-                line.split_once("token ").and_then(|(_, rest)| rest.split([':', ';', ' ']).next()?.parse().ok());
-            claims.extend(token.map(|token| match line {
-                _ if line.contains(" has led for") => Claim::Leads(token),
-                _ if line.contains("since then") => Claim::Unknown,
-                _ => Claim::Ended(token),
-            }));
-            claims.extend(token.filter(|_| line.contains("died") || line.contains("crashed")).map(Claim::Silent));
-        }
+        let rows: Vec<String> = self.cells.iter().map(String::from_iter).collect();
+        let mut claims = vec![of_election_row(&rows[Self::ELECTION_ROW])];
+        claims.extend(rows.iter().filter(|row| row.starts_with(" web-")).flat_map(|row| of_term_row(row)));
         claims
     }
+}
+
+/// The claim of the row in which `top` lists the election.
+fn of_election_row(row: &str) -> Claim {
+    let read_age = between(row, "checked ", " ago").and_then(parse_millis).unwrap_or(0);
+    let words: Vec<&str> = row.split_whitespace().collect();
+    match words[..] {
+        [_, "e", leader, token, ..] if leader.starts_with("web-") => Claim::Leads(token.parse().unwrap()),
+        [_, "e", "no" | "none", ..] => Claim::Nobody { read_age },
+        _ => Claim::Unknown,
+    }
+}
+
+/// The claims of a row in which `top` describes one term.
+fn of_term_row(row: &str) -> Vec<Claim> {
+    let token = row.split_once("token ").and_then(|(_, rest)| rest.split([':', ';', ' ']).next()?.parse().ok());
+    let Some(token) = token else { return Vec::new() };
+
+    let mut claims = Vec::new();
+    if row.contains(" has led for") {
+        claims.push(Claim::Leads(token));
+    } else if row.contains("since then") {
+        claims.push(Claim::Unknown);
+    } else {
+        claims.push(Claim::Ended(token));
+    }
+    if row.contains("died") || row.contains("crashed") {
+        claims.push(Claim::EndedWithoutRelease(token));
+    }
+    claims
 }

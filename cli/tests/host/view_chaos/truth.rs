@@ -7,24 +7,39 @@ use dynamo_elector_rig::cli::Effect;
 use serde_json::Value;
 
 pub(super) const LEASE: u64 = 3_000;
-/// Work starts after its claim and stops after its signal, and a busy machine delays both.
+/// Work starts some time after the lease is acquired, and stops some time after its signal. A busy machine delays both.
 const SLACK: u64 = 1_000;
 
-#[derive(Debug, Clone, PartialEq)]
+/// A fencing token, which identifies a term.
+type Token = u64;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Claim {
-    Leads(u64),
-    /// By a read of this age.
-    Nobody(u64),
+    Leads(Token),
+    /// Nobody leads, according to a read of the table that may be this old.
+    Nobody {
+        read_age: u64,
+    },
     Unknown,
-    Ended(u64),
-    /// The term has ended without a release.
-    Silent(u64),
-    /// Nobody led for this long after the term.
-    Gap(u64, u64),
-    /// A list has this term more than once.
-    Twice(u64),
+    Ended(Token),
+    EndedWithoutRelease(Token),
+    /// Nobody has led for this long after the term.
+    Gap {
+        after: Token,
+        length: u64,
+    },
+    /// A list has this term more than once, which is never right.
+    ListedTwice(Token),
 }
 
+impl Claim {
+    /// The name of the variant.
+    fn kind(self) -> String {
+        format!("{self:?}").chars().take_while(char::is_ascii_alphabetic).collect()
+    }
+}
+
+/// A claim of a view. The claim must have been true at some time between `from` and `until`.
 #[derive(Debug)]
 pub(super) struct Statement {
     pub(super) view: &'static str,
@@ -37,57 +52,96 @@ pub(super) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
+/// The times of the first and the last effect of a term.
+#[derive(Debug)]
+struct Work {
+    first: u64,
+    last: u64,
+}
+
 struct Truth {
-    /// The first and the last effect of each term.
-    terms: BTreeMap<u64, (u64, u64)>,
-    /// Terms whose leaders have written a release.
-    released: BTreeSet<u64>,
+    /// The work of each term that has had an effect.
+    terms: BTreeMap<Token, Work>,
+    /// The terms whose leaders have written a release.
+    released: BTreeSet<Token>,
 }
 
 impl Truth {
-    fn allows(&self, Statement { from, until, claim, .. }: &Statement) -> bool {
-        let next_start = |token: u64| self.terms.range(token + 1..).next().map(|(_, (first, _))| *first);
-        match *claim {
-            // A term without work was over when the next one began.
+    fn new(effects: &[Effect], history: &Value) -> Self {
+        let mut terms = BTreeMap::new();
+        for effect in effects {
+            let at = effect.at / 1_000_000;
+            terms.entry(effect.token).or_insert(Work { first: at, last: at }).last = at;
+        }
+
+        let with_reason = history["terms"].as_array().unwrap().iter().filter(|term| term["end_reason"].is_string());
+        let released = with_reason.filter_map(|term| term["fencing_token"].as_u64()).collect();
+        Self { terms, released }
+    }
+
+    /// The time of the first effect of any later term.
+    fn next_start(&self, token: Token) -> Option<u64> {
+        self.terms.range(token + 1..).next().map(|(_, work)| work.first)
+    }
+
+    fn allows(&self, statement: &Statement) -> bool {
+        let Statement { from, until, claim, .. } = *statement;
+        match claim {
             Claim::Leads(token) => {
-                let end = self.terms.get(&token).map(|(_, last)| *last).or_else(|| next_start(token));
-                end.is_none_or(|end| *from < end + 2 * LEASE)
+                // A term without effects was over when the next term began.
+                let end = self.terms.get(&token).map(|work| work.last).or_else(|| self.next_start(token));
+                end.is_none_or(|end| from < end + 2 * LEASE)
             }
-            Claim::Nobody(age) => !self.terms.values().any(|(first, last)| first + age + SLACK < *from && last > until),
+            Claim::Nobody { read_age } => {
+                let works_throughout = |work: &Work| work.first + read_age + SLACK < from && work.last > until;
+                !self.terms.values().any(works_throughout)
+            }
             Claim::Unknown => true,
-            Claim::Ended(token) => self.terms.get(&token).is_none_or(|(_, last)| *last < until + SLACK),
-            Claim::Silent(token) => !self.released.contains(&token),
-            Claim::Gap(token, time) => self.terms.get(&token).is_none_or(|(_, last)| {
-                time <= next_start(token).unwrap_or(u64::MAX).min(*until).saturating_sub(*last) + SLACK
-                    // The view may not know the next term yet.
-                    || next_start(token).is_some_and(|next| *from < next + SLACK && time <= until - last + SLACK)
-            }),
-            Claim::Twice(_) => false,
+            Claim::Ended(token) => self.terms.get(&token).is_none_or(|work| work.last < until + SLACK),
+            Claim::EndedWithoutRelease(token) => !self.released.contains(&token),
+            Claim::Gap { after, length } => {
+                let Some(work) = self.terms.get(&after) else { return true };
+                // A view that may not know the next term yet may count the gap until its own present.
+                let end_of_gap = match self.next_start(after) {
+                    Some(next_start) if from >= next_start + SLACK => next_start.min(until),
+                    _ => until,
+                };
+                length <= end_of_gap.saturating_sub(work.last) + SLACK
+            }
+            Claim::ListedTwice(_) => false,
         }
     }
 }
 
-/// `history` is that of the table after the run.
-pub(super) fn compare(statements: &[Statement], effects: &[Effect], history: &Value) {
-    let released = history["terms"].as_array().unwrap().iter().filter(|term| term["end_reason"].is_string());
-    let released = released.filter_map(|term| term["fencing_token"].as_u64()).collect();
-    let mut truth = Truth { terms: BTreeMap::new(), released };
-    for effect in effects {
-        let at = effect.at / 1_000_000;
-        truth.terms.entry(effect.token).or_insert((at, at)).1 = at;
+/// Checks each statement against the workers' effects, and against the table's `history` after the experiment.
+#[track_caller]
+pub(super) fn assert_all_true(statements: &[Statement], effects: &[Effect], history: &Value) {
+    let truth = Truth::new(effects, history);
+
+    let mut false_statements = Vec::new();
+    let mut counts_by_view = BTreeMap::<&str, BTreeMap<String, usize>>::new();
+    for statement in statements {
+        let counts = counts_by_view.entry(statement.view).or_default();
+        *counts.entry(statement.claim.kind()).or_default() += 1;
+        if !truth.allows(statement) {
+            *counts.entry(format!("FALSE {}", statement.claim.kind())).or_default() += 1;
+            false_statements.push(statement);
+        }
     }
-    let mut counts = BTreeMap::<&str, BTreeMap<String, usize>>::new();
-    let false_ones: Vec<_> = statements.iter().filter(|statement| !truth.allows(statement)).collect();
-    let kind = |statement: &Statement| format!("{:?}", statement.claim).split('(').next().unwrap().to_owned();
-    let all = statements.iter().map(|it| (it.view, kind(it)));
-    for (view, kind) in all.chain(false_ones.iter().map(|it| (it.view, format!("FALSE {}", kind(it))))) {
-        *counts.entry(view).or_default().entry(kind).or_default() += 1;
+
+    println!("{} terms, {} statements, {} false", truth.terms.len(), statements.len(), false_statements.len());
+    for (view, counts) in &counts_by_view {
+        println!("{view}: {counts:?}");
     }
-    println!("{} terms, {} statements, {} false", truth.terms.len(), statements.len(), false_ones.len());
-    counts.iter().for_each(|(view, counts)| println!("{view}: {counts:?}"));
-    assert!(false_ones.is_empty(), "{:?}\n{:?}", &false_ones[..false_ones.len().min(20)], truth.terms);
-    // "Unknown" is always true, and of no use.
-    let useful = counts.values().filter(|counts| counts.contains_key("Leads") || counts.contains_key("Nobody"));
-    assert_eq!(useful.count(), 8, "a view has said nothing");
+
+    false_statements.truncate(20);
+    assert!(false_statements.is_empty(), "the first false statements: {false_statements:?}\nterms: {:?}", truth.terms);
     assert!(truth.terms.len() > 1, "nobody has taken over");
+}
+
+/// The views that have said at least once who leads, or that nobody leads, in alphabetical order.
+pub(super) fn views_that_name_a_leader_or_none(statements: &[Statement]) -> Vec<&'static str> {
+    let is_definite = |statement: &&Statement| matches!(statement.claim, Claim::Leads(_) | Claim::Nobody { .. });
+    let views: BTreeSet<&str> = statements.iter().filter(is_definite).map(|statement| statement.view).collect();
+    Vec::from_iter(views)
 }
