@@ -145,7 +145,7 @@ fn archive_resolves_a_name_and_speaks_tls() {
     write_resolv_conf("search search\noptions ndots:1\n");
     run("status billing").ends_with(1);
 
-    // With a pod's default of 5, the resolver tries the search domain, and stops at its response without an address.
+    // With a pod's default of 5, musl's resolver tries the search domain, and stops at the response without an address.
     write_resolv_conf("search search\noptions ndots:5\n");
     assert_contains(run("status billing").ends_with(2).stderr, "DNS has no address");
 }
