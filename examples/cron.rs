@@ -37,18 +37,21 @@ async fn main() -> anyhow::Result<()> {
             println!("{} refreshes the cache", run.id());
             Ok(())
         })
-        // Each hour has its report, also after an outage of up to a day.
+        // Each hour has its report, also after an outage of up to a day. Without the queue, an hour would be missed if
+        // a triggered or late run is in progress when that hour begins.
         .job(
             Job::cron("hourly-report", "0 * * * *")
                 .at_least_once()
                 .catch_up(CatchUp::All { within: SECOND * 86_400, at_most: 24 })
+                .overlap(Overlap::Queue)
                 .timeout(SECOND * 600),
             async |run| {
                 println!("{} writes the report", run.id());
                 Ok(())
             },
         )
-        // It takes longer than its period. The newer run replaces the older one.
+        // Indexing takes longer than its period, so the newer run replaces the older one. `cancelled` stops the run at
+        // a deploy too, and the next leader repeats it. A run that should finish in the drain watches `dismissed`.
         .job(Job::every("index", SECOND * 2).at_least_once().overlap(Overlap::Cancel), async |run| {
             run.cancelled().await;
             Err("a newer run or the end of the term has stopped this run".into())

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::schedule::{CatchUp, Job, Run, Schedule};
+use dynamo_elector::schedule::{CatchUp, Job, Overlap, Run, Schedule};
 use dynamo_elector::{Elector, Error, Fence, LockClient, ServiceHandle, WorkResult};
 
 pub(crate) const ELECTION: &str = "scheduler";
@@ -18,6 +18,8 @@ pub(crate) fn start(locks: &LockClient, client: Client, table: String) -> Result
     // Each second, at most once. After a failover, the new leader catches up on the last minute.
     let catch_up = CatchUp::All { within: Duration::from_secs(60), at_most: 60 };
     let job = Job::every("tick", Duration::from_secs(1)).at_most_once().catch_up(catch_up);
+    // Later seconds wait for a slow run, and the timeout ends a run that hangs.
+    let job = job.overlap(Overlap::Queue).timeout(Duration::from_secs(30));
 
     let schedule = Schedule::builder(&elector)
         .job(job, move |run| tick(run, client.clone(), table.clone()))
