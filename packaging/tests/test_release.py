@@ -5,6 +5,7 @@ The clone and the built files are tiny, but have the names and the version lines
 
 import hashlib
 import io
+import itertools
 import json
 import os
 import re
@@ -64,6 +65,7 @@ def write_clone(clone):
     for script in [".ci/tool", "packaging/version", "packaging/collect", "packaging/publish"]:
         (clone / script).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / script, clone / script)
+    shutil.copytree(ROOT / "packaging/tools", clone / "packaging/tools")
     manifest = (ROOT / "Cargo.toml").read_text()
     version = re.search(r"^version = .*", manifest, re.M)[0]
     requirement = re.search(r"^dynamo-elector = .*version.*", manifest, re.M)[0]
@@ -210,6 +212,31 @@ class Release(unittest.TestCase):
 
         paragraphs = re.sub(r" - \d{4}-\d\d-\d\d", "", changelog.read_text()).split("\n\n")
         self.assertEqual(paragraphs, ["# Changelog", "## [Unreleased]", "## [0.1.1]", "## [0.1.0]", "- A feature.\n"])
+
+    def test_version_never_goes_down(self):
+        self.fails(self.script("version", "0.0.9"), "lower than the current version")
+
+        rising = ["90.9.0-alpha.2", "90.9.0-beta.1", "90.9.0-rc.9", "90.9.0-rc.10", "90.9.0", "90.10.0-rc.1", "90.10.0"]
+        for lower, current in itertools.pairwise(rising):
+            self.passes(self.script("version", current))
+            changelog = (self.clone / "CHANGELOG.md").read_text()
+
+            self.fails(self.script("version", lower), f"{lower} is lower than the current version {current}")
+
+            self.assertEqual(self.passes(self.script("version")).strip(), current)
+            self.assertEqual((self.clone / "CHANGELOG.md").read_text(), changelog)
+
+    def test_tool_with_a_wrong_hash_is_not_installed(self):
+        with zipfile.ZipFile(self.folder / "twine-1.0-py3-none-any.whl", "w") as wheel:
+            wheel.writestr("twine-1.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: twine\nVersion: 1.0\n")
+            wheel.writestr("twine-1.0.dist-info/WHEEL", "Wheel-Version: 1.0\n")
+        (self.clone / "packaging/tools/twine.txt").write_text(f"twine==1.0 --hash=sha256:{'0' * 64}\n")
+        cache = self.folder / "cache"
+        self.variables |= {"XDG_CACHE_HOME": str(cache), "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(self.folder)}
+
+        self.fails(self.script("../.ci/tool", "twine"), "DO NOT MATCH THE HASHES")
+
+        self.assertEqual(list(cache.glob("dynamo-elector/tools/*/installed")), [])
 
     def test_version_must_suit_all_registries(self):
         before = self.passes(self.script("version"))
