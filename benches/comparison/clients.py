@@ -69,8 +69,8 @@ python3 -m venv venv
 venv/bin/pip install --quiet --disable-pip-version-check python-dynamodb-lock==0.9.1 boto3==1.45.8
 venv/bin/pip install --quiet --disable-pip-version-check --no-index --find-links "$0" dynamo-elector
 echo {} >package.json
-npm install --silent dynamodb-lock-client@0.7.3 aws-sdk@2.1693.0
-npm install --silent --offline "$0"/*.tgz
+npm install --loglevel error dynamodb-lock-client@0.7.3 aws-sdk@2.1693.0
+npm install --loglevel error --offline "$0"/*.tgz
 """
 TABLES = """
 venv/bin/dynamo-elector table create
