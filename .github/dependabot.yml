@@ -5,6 +5,11 @@ updates:
     schedule: { interval: weekly }
     groups:
       cargo: { patterns: ["*"] }
+  - package-ecosystem: docker
+    directory: /packaging
+    schedule: { interval: weekly }
+    ignore:
+      - dependency-name: rust # follows .ci/toolchain
   - package-ecosystem: github-actions
     directory: /
     schedule: { interval: weekly }

@@ -3,7 +3,7 @@
 #     docker build --file packaging/Dockerfile --tag dynamo-elector .
 #
 # To use an archive that is built already, add `--build-context archive=FOLDER`. The folder must have only one archive.
-FROM rust:1 AS build
+FROM rust:1.95.0-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends npm python3-venv
 WORKDIR /source
 COPY . .
@@ -12,7 +12,7 @@ RUN packaging/build
 FROM scratch AS archive
 COPY --from=build /source/target/archives/ /
 
-FROM alpine:3 AS files
+FROM alpine:3.24.3 AS files
 RUN apk add --no-cache busybox-static ca-certificates
 COPY --from=archive / /archive/
 RUN mkdir -p /image/usr/local && tar -xzf /archive/*.tar.gz -C /image/usr/local \
