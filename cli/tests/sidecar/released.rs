@@ -22,7 +22,7 @@ use serde_json::Value;
 
 /// The releases that have the command line, the oldest first. Each has a table in `tests/data/released`.
 const RELEASES: &[&str] =
-    &["1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab"];
+    &["1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f"];
 
 /// The release `first` and all later releases.
 fn releases_since(first: &str) -> &'static [&'static str] {
