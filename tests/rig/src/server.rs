@@ -4,6 +4,7 @@
 //! serves HTTP and HTTPS. For clients that need different networks, open a port for each.
 
 mod http;
+mod http2;
 mod log;
 mod network;
 
@@ -18,7 +19,7 @@ use tokio::task::JoinHandle;
 
 pub use http::{Request, Response, certificate};
 pub use log::{Call, Log};
-use network::{BACKLOG, Handler, Network, bind};
+use network::{BACKLOG, Handler, Network, Protocol, bind};
 pub use network::{Distance, Errors, Faults, NewConnections, Resets};
 
 /// One port of a store. Dropping a server closes its port, and the store shuts down when its last port is closed.
@@ -64,17 +65,22 @@ impl Server {
             log: Log::default(),
             ports_opened: AtomicUsize::new(0),
         };
-        Self::listen(Arc::new(store), Distance::default())
+        Self::listen(Arc::new(store), Distance::default(), Protocol::Http1)
     }
 
     /// Opens another port of the same store. The new port has a network of its own, without faults.
     pub fn open_port(&self, distance: Distance) -> Self {
-        Self::listen(Arc::clone(&self.store), distance)
+        Self::listen(Arc::clone(&self.store), distance, Protocol::Http1)
     }
 
-    fn listen(store: Arc<Store>, distance: Distance) -> Self {
+    /// Opens a port that speaks HTTP/2 over TLS, as some proxies do. Its responses can't be raw, and don't trickle.
+    pub fn open_http2_port(&self, distance: Distance) -> Self {
+        Self::listen(Arc::clone(&self.store), distance, Protocol::Http2)
+    }
+
+    fn listen(store: Arc<Store>, distance: Distance, protocol: Protocol) -> Self {
         let client = store.ports_opened.fetch_add(1, Ordering::Relaxed);
-        let network = Arc::new(Network::new(client, distance, Arc::clone(&store.handler), store.log.clone()));
+        let network = Arc::new(Network::new(client, distance, protocol, Arc::clone(&store.handler), store.log.clone()));
 
         let runtime = store.runtime.as_ref().unwrap().handle().clone();
         let _context = runtime.enter();

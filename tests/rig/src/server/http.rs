@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use dynamo_elector::Embedded;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use hyper::http::request::Parts;
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio_rustls::TlsAcceptor;
@@ -49,6 +50,8 @@ pub struct Request {
     pub body: Vec<u8>,
     /// The parsed body as it arrived, even if a handler changes `body`. `Null` if the body is not JSON.
     pub json: Value,
+    /// When the request's connection was opened, as a time of [`crate::clock::now`]. The time identifies the connection.
+    pub connection_opened: u64,
     headers: Vec<(String, String)>,
     /// The number of bytes in the head and the body together.
     pub(super) size: usize,
@@ -67,7 +70,8 @@ impl Request {
         let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
         let headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
         let headers = headers.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect();
-        let mut request = Self { path, body: Vec::new(), json: Value::Null, headers, size: head.len() };
+        let mut request =
+            Self { path, body: Vec::new(), json: Value::Null, connection_opened: 0, headers, size: head.len() };
 
         assert_eq!(request.header("transfer-encoding"), None, "this server needs the length of a request");
         let length = match request.header("content-length") {
@@ -79,6 +83,18 @@ impl Request {
         request.json = serde_json::from_slice(&request.body).unwrap_or_default();
 
         Ok(Some(request))
+    }
+
+    /// Converts a request that hyper has parsed.
+    pub(super) fn from_parts(head: &Parts, body: Vec<u8>) -> Self {
+        let mut headers = Vec::new();
+        for (name, value) in &head.headers {
+            headers.push((name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
+        }
+
+        let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        let json = serde_json::from_slice(&body).unwrap_or_default();
+        Self { path, json, connection_opened: 0, headers, size: body.len(), body }
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -113,6 +129,11 @@ impl Response {
         Self { status, body: body.into(), headers: String::new(), raw: None }
     }
 
+    /// An error in DynamoDB's format.
+    pub fn error(status: u16, code: &str) -> Self {
+        Self::new(status, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}"}}"#))
+    }
+
     /// Sends these bytes in place of a response, and then closes the connection. The server takes the next piece
     /// from the stream only after sending the previous piece.
     pub fn raw(pieces: impl Stream<Item = Vec<u8>> + Send + 'static) -> Self {
@@ -122,6 +143,11 @@ impl Response {
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers += &format!("{name}: {value}\r\n");
         self
+    }
+
+    /// The name and the value of each header.
+    pub(super) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.headers.lines().filter_map(|line| line.split_once(": "))
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {

@@ -12,8 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tokio_rustls::server::TlsStream;
 
 use super::http::{Request, Response, tls};
+use super::http2;
 use super::log::Log;
 use crate::clock::now;
 
@@ -98,9 +100,17 @@ pub enum NewConnections {
 
 pub(super) type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
+/// The version of HTTP that a port speaks over TLS. Without TLS, each port speaks HTTP/1.1.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Protocol {
+    Http1,
+    Http2,
+}
+
 pub(super) struct Network {
     client: usize,
     distance: Distance,
+    protocol: Protocol,
     handler: Handler,
     log: Log,
     faults: watch::Sender<Faults>,
@@ -154,10 +164,11 @@ async fn discard_input(stream: &mut (impl AsyncRead + Unpin + Send)) -> io::Resu
 }
 
 impl Network {
-    pub(super) fn new(client: usize, distance: Distance, handler: Handler, log: Log) -> Self {
+    pub(super) fn new(client: usize, distance: Distance, protocol: Protocol, handler: Handler, log: Log) -> Self {
         Self {
             client,
             distance,
+            protocol,
             handler,
             log,
             faults: watch::Sender::default(),
@@ -259,8 +270,10 @@ impl Network {
         }
 
         self.delay_handshake().await;
-        let encrypted = tls().accept(stream).await?;
-        self.serve(encrypted, opened).await
+        match self.protocol {
+            Protocol::Http1 => self.serve(tls().accept(stream).await?, opened).await,
+            Protocol::Http2 => self.serve_http2(http2::tls().accept(stream).await?, opened).await,
+        }
     }
 
     async fn delay_handshake(&self) {
@@ -298,6 +311,24 @@ impl Network {
         Ok(End::Close)
     }
 
+    async fn serve_http2(self: &Arc<Self>, stream: TlsStream<&mut TcpStream>, opened: u64) -> io::Result<End> {
+        let network = Arc::clone(self);
+        let respond = move |request| {
+            // The delivery has its own task, so that a sent request is applied even if the client cancels it.
+            let delivery = tokio::spawn(Arc::clone(&network).deliver(request, opened));
+            async move {
+                match delivery.await? {
+                    Ok(response) => Ok(response),
+                    Err(Failure::Reset) => Err(io::ErrorKind::ConnectionReset.into()),
+                    Err(Failure::Lost) => std::future::pending().await,
+                }
+            }
+        };
+
+        http2::serve(stream, respond).await?;
+        Ok(End::Close)
+    }
+
     async fn send(&self, to: &mut (impl AsyncWrite + Unpin + Send), bytes: &[u8]) -> io::Result<()> {
         if !self.faults().trickles {
             to.write_all(bytes).await?;
@@ -313,7 +344,8 @@ impl Network {
     }
 
     /// Carries a request to the handler and the response back, and applies the faults in both directions.
-    async fn deliver(self: Arc<Self>, request: Request, opened: u64) -> Result<Response, Failure> {
+    async fn deliver(self: Arc<Self>, mut request: Request, opened: u64) -> Result<Response, Failure> {
+        request.connection_opened = opened;
         let one_way = self.distance.round_trip / 2;
         let call = self.log.arrived(self.client, request.operation().unwrap_or_default(), &request.json, now());
 
@@ -335,9 +367,7 @@ impl Network {
         sleep(delay).await;
 
         let response = match faults.errors {
-            Some(Errors { opened_before, status, code }) if opened < opened_before => {
-                Response::new(status, format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}"}}"#))
-            }
+            Some(Errors { opened_before, status, code }) if opened < opened_before => Response::error(status, code),
             Some(_) | None => (self.handler)(request).await,
         };
         self.log.served(call, response.status, &response.body, now());
