@@ -31,8 +31,14 @@ pub enum CatchUp {
         within: Duration,
     },
     /// The latest occurrences run in order, if they were due at most `within` ago. Occurrences that become due
-    /// meanwhile wait for their turn, unless a run takes so long that it would have overlapped with them even if it had
-    /// started on time.
+    /// meanwhile wait for their turn.
+    ///
+    /// With [`Overlap::Skip`] or [`Overlap::Allow`], they also wait behind a run that is slow, is retried or hangs, as
+    /// long as occurrences of the catch-up are left. Nothing is reported as missed during that wait, so bound it with
+    /// `within` or with the job's timeout.
+    ///
+    /// In all other cases, the [`Overlap`] policy applies to a run that takes so long that it would have overlapped even
+    /// if it had started on time. To run every occurrence, also choose [`Overlap::Queue`] and a timeout.
     All {
         /// How late an occurrence may be. Use `Duration::MAX` for no limit.
         within: Duration,

@@ -1,5 +1,6 @@
 //! Jobs that run on the leader, in simulated time, which begins in 1970.
 
+mod catch_up;
 mod drains;
 mod failures;
 mod input;
