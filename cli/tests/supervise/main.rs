@@ -8,6 +8,7 @@ mod crash_file_handles;
 mod cron;
 mod cron_bursts;
 mod cron_care;
+mod cron_catch_up;
 mod cron_edits;
 mod cron_hosts;
 mod cron_outages;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynamo_elector::schedule::{RunStatus, ScheduleAdmin};
+use dynamo_elector::schedule::{RunState, RunStatus, ScheduleAdmin};
 use dynamo_elector::{LockClient, LockRecord};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -92,6 +92,9 @@ struct ElectionStatus {
     has_leader: Option<bool>,
     /// The fencing token of the term that may be running.
     term: Option<u64>,
+    /// The fencing token of the latest term that was released or replaced. A lease that has merely expired does not
+    /// count, because its leader may be frozen, and resume.
+    last_ended_term: Option<u64>,
     is_retired: bool,
     /// The operator who has paused the whole election.
     paused_by: Option<String>,
@@ -117,8 +120,12 @@ async fn read_election(locks: &LockClient, name: &str, needs_heartbeat: bool) ->
         Liveness::Free | Liveness::Silent => (Some(false), None),
         Liveness::Unknown => (None, fencing_token),
     };
+    let is_released = record.is_some_and(LockRecord::is_released);
+    let last_ended_term =
+        if is_released { fencing_token } else { fencing_token.and_then(|token| token.checked_sub(1)) };
+
     let paused_by = record.and_then(LockRecord::pause).map(|pause| author(pause).to_owned());
-    ElectionStatus { has_leader, term, is_retired: record.is_some_and(is_retired), paused_by }
+    ElectionStatus { has_leader, term, last_ended_term, is_retired: record.is_some_and(is_retired), paused_by }
 }
 
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
@@ -128,13 +135,15 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
 
     // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
     let is_any_overdue = views.clone().any(|job| job.overdue().is_some());
-    let ElectionStatus { has_leader, term, is_retired, paused_by } = read_election(locks, name, is_any_overdue).await;
+    let ElectionStatus { has_leader, term, last_ended_term, is_retired, paused_by } =
+        read_election(locks, name, is_any_overdue).await;
     let has_no_leader = has_leader == Some(false);
     let views = views.map(|job| JobView { has_no_leader, is_retired, term, ..job });
     let is_any_in_trouble = views.clone().any(|job| job.health().is_trouble());
 
     if output.json {
-        output.document(&JobListJson { name, has_leader, jobs: views.map(JobJson::new).collect() })?;
+        let jobs = views.map(|view| JobJson::new(view, last_ended_term)).collect();
+        output.document(&JobListJson { name, has_leader, jobs })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
     } else {
@@ -169,7 +178,7 @@ fn row(view: JobView<'_>) -> [String; 8] {
 }
 
 impl<'a> JobJson<'a> {
-    fn new(view: JobView<'a>) -> Self {
+    fn new(view: JobView<'a>, last_ended_term: Option<u64>) -> Self {
         let job = view.status;
         Self {
             name: &job.name,
@@ -182,7 +191,7 @@ impl<'a> JobJson<'a> {
                 reason: &pause.reason,
                 since_ms: millis(since(pause.since)),
             }),
-            running: job.open.iter().map(RunJson::new).collect(),
+            running: job.open.iter().map(|run| RunJson::open(run, last_ended_term)).collect(),
             ended: job.past.iter().map(RunJson::new).collect(),
             failures_in_a_row: job.failures,
             runs: job.runs,
@@ -220,5 +229,15 @@ impl<'a> RunJson<'a> {
             ended_ms_ago: run.ended.map(|ended| millis(since(ended))),
             reason: run.reason.as_deref(),
         }
+    }
+
+    /// Describes a run without a result. Its record says `running` until a leader that has the job updates that record.
+    fn open(run: &'a RunStatus, last_ended_term: Option<u64>) -> Self {
+        let has_term_ended = run.fencing_token.zip(last_ended_term).is_some_and(|(own, ended)| own <= ended);
+        let state = match run.state {
+            RunState::Running if has_term_ended => RunState::Interrupted,
+            state => state,
+        };
+        Self { state: state.as_str(), ..Self::new(run) }
     }
 }
