@@ -3,13 +3,14 @@
 //! One property covers every cell. If a connection that works is open or can be opened, the term goes on. Otherwise the
 //! term ends in time, and a leader follows the repair.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Embedded, Leadership, LockClient, Timing};
 use dynamo_elector_rig::clock::now;
 use dynamo_elector_rig::sdk;
-use dynamo_elector_rig::server::{Distance, Errors, Faults, NewConnections, Resets, Server, certificate};
+use dynamo_elector_rig::server::{self, Distance, Errors, Faults, Request, Resets, Response, Server, certificate};
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -23,6 +24,12 @@ enum OpenConnections {
     OneHeartbeatIsSlow,
     OneIsDead,
     ThreeAreDead,
+    /// Of four connections, the one that carries the next request gives errors from then on.
+    OneGivesErrors,
+    TwoGiveErrors,
+    /// Both of two connections give an error now and then, as DynamoDB does by chance.
+    AllGiveChanceErrors,
+    OnlyOneGivesChanceErrors,
     /// The only connection gives errors for a little more than a heartbeat period, and then works again.
     OnlyOneFailsBriefly,
     /// A heartbeat on the only connection is so slow that its resend waits for that connection.
@@ -33,6 +40,15 @@ enum OpenConnections {
     AllAreReset,
     AllAreResetOnUse,
     AllGiveErrors,
+}
+
+/// What happens to the connections that the client opens during the fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NewConnections {
+    Work,
+    AreRefused,
+    Hang,
+    GiveErrors,
 }
 
 /// What the leader's client sends besides its heartbeats.
@@ -58,7 +74,7 @@ enum Outcome {
 }
 
 impl OpenConnections {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 16] = [
         Self::AllAreDead,
         Self::AllAreReset,
         Self::AllAreResetOnUse,
@@ -68,6 +84,10 @@ impl OpenConnections {
         Self::OneHeartbeatIsSlow,
         Self::OneIsDead,
         Self::ThreeAreDead,
+        Self::OneGivesErrors,
+        Self::TwoGiveErrors,
+        Self::AllGiveChanceErrors,
+        Self::OnlyOneGivesChanceErrors,
         Self::OnlyOneFailsBriefly,
         Self::OnlyOneIsSlow,
         Self::OnlyOneHasDroppedRead,
@@ -80,9 +100,22 @@ impl OpenConnections {
     fn count(self) -> usize {
         match self {
             Self::AllWork | Self::OnlyOneFailsBriefly | Self::OnlyOneIsSlow | Self::OnlyOneHasDroppedRead => 1,
+            Self::OnlyOneGivesChanceErrors => 1,
+            Self::AllGiveChanceErrors => 2,
             // A leader can't try this many connections one by one before its lease ends.
             _ if self.are_all_broken() => 30,
             _ => 4,
+        }
+    }
+}
+
+impl NewConnections {
+    /// What the network does with a connect. A connection that gives errors is established like any other.
+    fn on_the_network(self) -> server::NewConnections {
+        match self {
+            Self::Work | Self::GiveErrors => server::NewConnections::Work,
+            Self::AreRefused => server::NewConnections::AreRefused,
+            Self::Hang => server::NewConnections::Hang,
         }
     }
 }
@@ -109,20 +142,68 @@ const SLOW_HEARTBEAT: Delay = Delay { operation: "UpdateItem", ..SLOW_READ };
 /// A connection carries one request at a time, so it is dead if that request never gets a response.
 const LOST_HEARTBEAT: Delay = Delay { operation: "UpdateItem", time: Duration::MAX };
 
+/// The faults that hit single requests or connections. They are counted, so that each run meets the same ones.
+#[derive(Default)]
+struct Script {
+    pending_delays: Vec<Delay>,
+    /// Connections that were opened before this time of [`now`] count as open, and the others as new.
+    fault_began: u64,
+    /// How many further open connections begin to give errors at their next request.
+    pending_failures: usize,
+    /// The open connections that give errors, by the time of their opening.
+    failing_connections: BTreeSet<u64>,
+    new_connections_fail: bool,
+    /// The number of requests for each operation. `None` if there are no chance errors.
+    requests_by_operation: Option<BTreeMap<String, usize>>,
+}
+
+impl Script {
+    fn take_delay(&mut self, request: &Request) -> Option<Delay> {
+        let applies = |delay: &mut Delay| request.operation() == Some(delay.operation);
+        self.pending_delays.extract_if(.., applies).next()
+    }
+
+    fn gives_error(&mut self, request: &Request) -> bool {
+        self.is_chance_error(request) || self.connection_fails(request.connection_opened)
+    }
+
+    /// Every second heartbeat fails, and every fifth read.
+    fn is_chance_error(&mut self, request: &Request) -> bool {
+        let Some(requests_by_operation) = &mut self.requests_by_operation else { return false };
+        let operation = request.operation().unwrap();
+        let period = if operation == "UpdateItem" { 2 } else { 5 };
+
+        let requests = requests_by_operation.entry(operation.to_owned()).or_default();
+        *requests += 1;
+        *requests % period == 1
+    }
+
+    fn connection_fails(&mut self, opened: u64) -> bool {
+        if opened >= self.fault_began {
+            return self.new_connections_fail;
+        }
+
+        if self.pending_failures > 0 && self.failing_connections.insert(opened) {
+            self.pending_failures -= 1;
+        }
+        self.failing_connections.contains(&opened)
+    }
+}
+
 /// A leader with a server of its own.
 struct Leader {
     server: Server,
-    pending_delays: Arc<Mutex<Vec<Delay>>>,
+    script: Arc<Mutex<Script>>,
     locks: LockClient,
     elector: Elector,
 }
 
 impl Leader {
     async fn start() -> (Self, Leadership) {
-        let pending_delays = Arc::default();
+        let script = Arc::default();
         // Without a round trip, a burst of reads would not keep a connection busy.
         let distance = Distance { round_trip: Duration::from_millis(60), delays_handshakes: true };
-        let server = delaying_server(Arc::clone(&pending_delays)).open_port(distance);
+        let server = scripted_server(Arc::clone(&script)).open_port(distance);
 
         let sdk = sdk::client(&format!("https://{}", server.address));
         let settings = LockClient::builder(&sdk, "locks").root_certificates(certificate().as_bytes());
@@ -130,7 +211,7 @@ impl Leader {
         let elector = Elector::builder(&locks, "election").build().unwrap();
         let leadership = elector.campaign().await.unwrap();
 
-        (Self { server, pending_delays, locks, elector }, leadership)
+        (Self { server, script, locks, elector }, leadership)
     }
 
     /// Sends concurrent reads. Their results do not matter, because reads may fail for lack of a connection.
@@ -157,27 +238,35 @@ impl Leader {
 
     /// Begins the faults of a cell, and returns those that last.
     async fn begin_faults(&self, cell: Cell) -> Faults {
-        let mut faults = Faults { new_connections: cell.new, ..Faults::default() };
+        let mut faults = Faults { new_connections: cell.new.on_the_network(), ..Faults::default() };
         self.server.set_faults(faults);
         // A connection that is being accepted just now must count as an open one.
         sleep(Duration::from_millis(100)).await;
+
+        let new_connections_fail = cell.new == NewConnections::GiveErrors;
+        *self.script.lock() = Script { fault_began: now(), new_connections_fail, ..Script::default() };
 
         let errors = Some(Errors { opened_before: now(), status: 500, code: "InternalServerError" });
         match cell.open {
             OpenConnections::AllWork => {}
             OpenConnections::OneReadIsSlow => {
-                self.pending_delays.lock().push(SLOW_READ);
+                self.script.lock().pending_delays.push(SLOW_READ);
                 self.read_at_once(1).await;
             }
             OpenConnections::OnlyOneHasDroppedRead => {
-                self.pending_delays.lock().push(SLOW_READ);
+                self.script.lock().pending_delays.push(SLOW_READ);
                 let _ = timeout(SLOW_READ.time / 3, self.read_at_once(1)).await;
             }
             OpenConnections::OneHeartbeatIsSlow | OpenConnections::OnlyOneIsSlow => {
-                self.pending_delays.lock().push(SLOW_HEARTBEAT)
+                self.script.lock().pending_delays.push(SLOW_HEARTBEAT)
             }
-            OpenConnections::OneIsDead => self.pending_delays.lock().push(LOST_HEARTBEAT),
-            OpenConnections::ThreeAreDead => self.pending_delays.lock().extend([LOST_HEARTBEAT; 3]),
+            OpenConnections::OneIsDead => self.script.lock().pending_delays.push(LOST_HEARTBEAT),
+            OpenConnections::ThreeAreDead => self.script.lock().pending_delays.extend([LOST_HEARTBEAT; 3]),
+            OpenConnections::OneGivesErrors => self.script.lock().pending_failures = 1,
+            OpenConnections::TwoGiveErrors => self.script.lock().pending_failures = 2,
+            OpenConnections::AllGiveChanceErrors | OpenConnections::OnlyOneGivesChanceErrors => {
+                self.script.lock().requests_by_operation = Some(BTreeMap::new());
+            }
             OpenConnections::OnlyOneFailsBriefly => {
                 self.server.set_faults(Faults { errors, ..faults });
                 sleep(Timing::default().heartbeat().mul_f64(1.1)).await;
@@ -200,7 +289,7 @@ impl Leader {
         let has_outlived_validity = leadership.is_valid();
         let end = timeout(timing.heartbeat() * 2, leadership.cancelled()).await;
         if end.is_err() && leadership.is_valid() {
-            assert!(self.pending_delays.lock().is_empty(), "{cell:?}: each delay must have met a request");
+            assert!(self.script.lock().pending_delays.is_empty(), "{cell:?}: each delay must have met a request");
             return Outcome::TermGoesOn;
         }
         if end.is_err() || (has_outlived_validity && cell.open.are_all_broken()) {
@@ -209,7 +298,8 @@ impl Leader {
 
         // Only new connections are repaired. The broken ones stay broken.
         drop(leadership);
-        self.server.set_faults(Faults { new_connections: NewConnections::Work, ..faults });
+        self.server.set_faults(Faults { new_connections: server::NewConnections::Work, ..faults });
+        self.script.lock().new_connections_fail = false;
         match timeout(timing.lease() * 3, self.elector.campaign()).await {
             Ok(Ok(_)) => Outcome::TermEndsAndLeaderFollows,
             Ok(Err(_)) | Err(_) => Outcome::NoLeaderAfterRepair,
@@ -217,18 +307,18 @@ impl Leader {
     }
 }
 
-fn delaying_server(pending_delays: Arc<Mutex<Vec<Delay>>>) -> Server {
+fn scripted_server(script: Arc<Mutex<Script>>) -> Server {
     let engine = Embedded::in_memory().unwrap();
 
     Server::with_handler(move |request| {
-        let applies = |delay: &mut Delay| request.operation() == Some(delay.operation);
-        let delay = pending_delays.lock().extract_if(.., applies).next();
+        let delay = script.lock().take_delay(&request);
+        let gives_error = script.lock().gives_error(&request);
         let response = request.dispatch(engine.clone());
         async move {
             if let Some(delay) = delay {
                 sleep(delay.time).await;
             }
-            response.await
+            if gives_error { Response::error(500, "InternalServerError") } else { response.await }
         }
     })
 }
@@ -267,11 +357,12 @@ async fn assert_expected_outcomes(cells: &[Cell]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn term_goes_on_over_open_connections_while_new_ones_fail() {
-    let _descriptors = crate::reserve_descriptors(70).await;
+    let _descriptors = crate::reserve_descriptors(90).await;
     let cells = [
         Cell { open: OpenConnections::AllWork, new: NewConnections::AreRefused, traffic: Traffic::BurstsOfReads },
         Cell { open: OpenConnections::OneReadIsSlow, new: NewConnections::AreRefused, traffic: Traffic::None },
         Cell { open: OpenConnections::OnlyOneIsSlow, new: NewConnections::Hang, traffic: Traffic::None },
+        Cell { open: OpenConnections::OneGivesErrors, new: NewConnections::AreRefused, traffic: Traffic::None },
     ];
 
     assert_expected_outcomes(&cells).await;
@@ -293,6 +384,11 @@ async fn term_goes_on_exactly_if_a_connection_works() {
             for traffic in [Traffic::None, Traffic::BurstsOfReads] {
                 cells.push(Cell { open, new, traffic });
             }
+        }
+    }
+    for open in [OpenConnections::OneGivesErrors, OpenConnections::TwoGiveErrors] {
+        for traffic in [Traffic::None, Traffic::BurstsOfReads] {
+            cells.push(Cell { open, new: NewConnections::GiveErrors, traffic });
         }
     }
 

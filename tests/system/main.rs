@@ -6,6 +6,7 @@ mod connection_faults;
 mod failing_connections;
 mod hostile;
 mod observability;
+mod partial_failures;
 mod partitioned_watcher;
 mod services;
 mod stopping;

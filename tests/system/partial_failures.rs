@@ -1,0 +1,142 @@
+//! A fault that hits only some connections, or lasts only a moment, does not cost the client those that work.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use dynamo_elector::{Elector, Embedded, LockClient, Timing};
+use dynamo_elector_rig::clock::now;
+use dynamo_elector_rig::sdk;
+use dynamo_elector_rig::server::{Distance, Faults, NewConnections, Request, Response, Server, certificate};
+use futures::StreamExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// Without a round trip, concurrent requests would not keep their connections busy.
+const DISTANCE: Distance = Distance { round_trip: Duration::from_millis(60), delays_handshakes: true };
+
+/// Answers a request with the status 500 if `fails` says so.
+fn failing_server(fails: impl Fn(&Request) -> bool + Send + Sync + 'static) -> Server {
+    let engine = Embedded::in_memory().unwrap();
+
+    Server::with_handler(move |request| {
+        let fails = fails(&request);
+        let response = request.dispatch(engine.clone());
+        async move { if fails { Response::error(500, "InternalServerError") } else { response.await } }
+    })
+}
+
+async fn client(server: &Server) -> LockClient {
+    let sdk = sdk::client(&format!("https://{}", server.address));
+    let settings = LockClient::builder(&sdk, "locks").root_certificates(certificate().as_bytes());
+    settings.create_table().build().await.unwrap()
+}
+
+/// Sends concurrent reads, and returns how many of them have failed.
+async fn read_at_once(locks: &LockClient, count: usize) -> usize {
+    let results = join_all((0..count).map(|number| locks.get(format!("read-{number}")))).await;
+    results.iter().filter(|result| result.is_err()).count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the gate runs it"]
+async fn few_reads_fail_while_one_of_two_servers_gives_errors() {
+    const BURSTS: usize = 125;
+    const READS_PER_BURST: usize = 16;
+    let _descriptors = crate::reserve_descriptors(100).await;
+
+    // A load balancer gives new connections to the two servers in turn. The first connection goes to the sound server.
+    let leads_to_bad_server = Mutex::new(BTreeMap::new());
+    let server = failing_server(move |request| {
+        let mut leads_to_bad_server = leads_to_bad_server.lock();
+        let is_turn_of_bad_server = leads_to_bad_server.len() % 2 == 1;
+        *leads_to_bad_server.entry(request.connection_opened).or_insert(is_turn_of_bad_server)
+    });
+    let server = server.open_port(Distance { round_trip: Duration::from_millis(20), ..DISTANCE });
+    let locks = client(&server).await;
+
+    let mut failed_reads = 0;
+    for _ in 0..BURSTS {
+        failed_reads += read_at_once(&locks, READS_PER_BURST).await;
+    }
+
+    let reads = BURSTS * READS_PER_BURST;
+    println!("{failed_reads} of {reads} reads failed");
+    assert!(failed_reads < reads / 200, "{failed_reads} of {reads} reads failed, which is 0.5 % or more");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the gate runs it"]
+async fn one_error_costs_no_lock_if_new_connections_fail_right_after_the_trial() {
+    const LOCKS: usize = 200;
+    const CONNECTIONS: usize = 30;
+    let _descriptors = crate::reserve_descriptors(140).await;
+
+    let next_request_fails = Arc::new(AtomicBool::new(false));
+    let trial_arrived = Arc::new(Notify::new());
+    let server = failing_server(fail_once(Arc::clone(&next_request_fails), Arc::clone(&trial_arrived)));
+    let server = server.open_port(DISTANCE);
+    let locks = client(&server).await;
+
+    let acquisitions =
+        futures::stream::iter(0..LOCKS).map(async |number| locks.acquire(format!("lock-{number}")).await);
+    let held: Vec<_> = acquisitions.buffered(16).map(Result::unwrap).collect().await;
+    while server.open_connections() < CONNECTIONS {
+        read_at_once(&locks, CONNECTIONS).await;
+    }
+
+    next_request_fails.store(true, Ordering::Relaxed);
+    // A client that makes no trial must keep its locks too.
+    _ = timeout(Timing::default().heartbeat(), trial_arrived.notified()).await;
+    server.set_faults(Faults { new_connections: NewConnections::AreRefused, ..Faults::default() });
+    sleep(Timing::default().lease() + Timing::default().heartbeat()).await;
+
+    let lost_locks = held.iter().filter(|lock| !lock.is_valid()).count();
+    assert_eq!(lost_locks, 0, "of {LOCKS} locks");
+}
+
+/// Fails one request once `next_request_fails` is set, and then reports a request on a connection that was opened later.
+fn fail_once(next_request_fails: Arc<AtomicBool>, trial_arrived: Arc<Notify>) -> impl Fn(&Request) -> bool {
+    let failed_at = Mutex::new(u64::MAX);
+
+    move |request| {
+        if request.connection_opened > *failed_at.lock() {
+            trial_arrived.notify_one();
+        }
+
+        let fails = next_request_fails.swap(false, Ordering::Relaxed);
+        if fails {
+            *failed_at.lock() = now();
+        }
+        fails
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: the gate runs it"]
+async fn term_goes_on_after_a_short_hang_of_a_proxy_with_http2() {
+    const HANG: Duration = Duration::from_millis(3_500);
+    let timing = Timing::default();
+
+    // The hang begins this long after the claim. It covers the first heartbeat and at least one of its resends.
+    let beginnings = [timing.heartbeat() / 10, timing.heartbeat() / 2, timing.heartbeat().mul_f64(0.7)];
+    let terms = beginnings.map(async |beginning| {
+        let server = Server::start().open_http2_port(DISTANCE);
+        let locks = client(&server).await;
+        let elector = Elector::builder(&locks, "election").build().unwrap();
+        let leadership = elector.campaign().await.unwrap();
+        sleep(beginning).await;
+
+        // The proxy completes handshakes, but the connections from before the end of its hang stay silent for good.
+        let hang_ends = now() + u64::try_from(HANG.as_nanos()).unwrap();
+        server.set_faults(Faults { dead_before: hang_ends, ..Faults::default() });
+        sleep(timing.lease()).await;
+
+        leadership.end_reason()
+    });
+
+    assert_eq!(join_all(terms).await, [None; 3]);
+}
