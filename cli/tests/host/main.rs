@@ -1,7 +1,7 @@
 //! The command line on a real host: as PID 1, with other users, mounts, terminals and real programs, and under chaos.
 //! A plain `cargo test` leaves this suite out, and `cargo test --test host` runs it.
 //!
-//! The suite needs user namespaces, bash, a static busybox, cc, make, nginx, npm, python3, strace and util-linux.
+//! The suite needs user namespaces, bash, a static busybox, cc, jq, make, nginx, npm, python3, strace and util-linux.
 //! The tests that need root are ignored; `-- --include-ignored` runs them too.
 
 #![cfg(target_os = "linux")]
