@@ -164,6 +164,8 @@ impl Job {
     ///
     /// While chosen occurrences wait for a run, that run gets as much time as if it had started on time. Then
     /// [`Overlap::Cancel`] cancels it, and [`Overlap::Skip`] reports the occurrences that were not chosen as missed.
+    /// But with [`CatchUp::All`], later occurrences keep waiting too. And if no due occurrence may start any more,
+    /// `Overlap::Cancel` lets the run finish.
     ///
     /// If the previous leader's drain has delayed an occurrence, the time of that drain and up to one further minute do
     /// not count as lateness.
