@@ -44,9 +44,11 @@ async fn read_at_once(locks: &LockClient, count: usize) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: the gate runs it"]
 async fn few_reads_fail_while_one_of_two_servers_gives_errors() {
-    const BURSTS: usize = 125;
+    const BURSTS: usize = 60;
     const READS_PER_BURST: usize = 16;
-    let _descriptors = crate::reserve_descriptors(100).await;
+    const TIME_BETWEEN_BURSTS: Duration = Duration::from_millis(150);
+    const MAX_CONCURRENT_BURSTS: usize = 8;
+    let _descriptors = crate::reserve_descriptors(160).await;
 
     // A load balancer gives new connections to the two servers in turn. The first connection goes to the sound server.
     let leads_to_bad_server = Mutex::new(BTreeMap::new());
@@ -58,14 +60,14 @@ async fn few_reads_fail_while_one_of_two_servers_gives_errors() {
     let server = server.open_port(Distance { round_trip: Duration::from_millis(20), ..DISTANCE });
     let locks = client(&server).await;
 
-    let mut failed_reads = 0;
-    for _ in 0..BURSTS {
-        failed_reads += read_at_once(&locks, READS_PER_BURST).await;
-    }
+    // A burst does not wait for the retries of the bursts before it.
+    let ticks = futures::stream::iter(0..BURSTS).then(|_| sleep(TIME_BETWEEN_BURSTS));
+    let bursts = ticks.map(|()| read_at_once(&locks, READS_PER_BURST)).buffer_unordered(MAX_CONCURRENT_BURSTS);
+    let failed_reads: usize = bursts.collect::<Vec<_>>().await.iter().sum();
 
     let reads = BURSTS * READS_PER_BURST;
     println!("{failed_reads} of {reads} reads failed");
-    assert!(failed_reads < reads / 200, "{failed_reads} of {reads} reads failed, which is 0.5 % or more");
+    assert!(failed_reads * 200 < reads, "{failed_reads} of {reads} reads failed, which is 0.5 % or more");
 }
 
 #[tokio::test(flavor = "multi_thread")]
