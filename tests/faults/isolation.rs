@@ -146,7 +146,7 @@ impl InFlight {
     const ROUND_TRIP: u64 = 500;
 
     fn count_request(&mut self) {
-        // A request that ends at this moment has freed its permit.
+        // A request whose response arrives at this very moment does not count as in flight.
         self.send_times.retain(|sent_at| sent_at.elapsed() < millis(Self::ROUND_TRIP));
         self.send_times.push_back(Instant::now());
         self.peak = self.peak.max(self.send_times.len());

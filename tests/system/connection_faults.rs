@@ -236,7 +236,7 @@ impl Leader {
         pauses.for_each_concurrent(None, |()| self.read_at_once(10)).await;
     }
 
-    /// Begins the faults of a cell, and returns those that last.
+    /// Begins the faults of one case of the table. Returns the faults of the network that last until the repair.
     async fn begin_faults(&self, cell: Cell) -> Faults {
         let mut faults = Faults { new_connections: cell.new.on_the_network(), ..Faults::default() };
         self.server.set_faults(faults);

@@ -405,7 +405,7 @@ fn end_of_one_command_spares_the_other() {
 
     wait_until("three checks", || place.lines("checks").len() > 2);
 
-    // Both processes of the worker still write in the first term.
+    // The emptied journal fills again with the first fencing token, so the work of that term goes on.
     place.write("journal", "");
     place.wait_for_term(1);
 }

@@ -1,4 +1,4 @@
-//! The server with the tables of a run. The server records the order of the leaders' writes.
+//! The DynamoDB server that all replicas of a chaos run share. It records the order of the leaders' writes.
 
 use std::sync::{Arc, Mutex};
 
