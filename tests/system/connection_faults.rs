@@ -146,6 +146,8 @@ const LOST_HEARTBEAT: Delay = Delay { operation: "UpdateItem", time: Duration::M
 #[derive(Default)]
 struct Script {
     pending_delays: Vec<Delay>,
+    /// The connections that have carried a request, by the time of their opening.
+    used_connections: BTreeSet<u64>,
     /// Connections that were opened before this time of [`now`] count as open, and the others as new.
     fault_began: u64,
     /// How many further open connections begin to give errors at their next request.
@@ -222,7 +224,9 @@ impl Leader {
     async fn open_connections(&self, count: usize) {
         // The delay makes the reads overlap, so that each needs a connection.
         self.server.set_faults(Faults { response_delay: Duration::from_millis(200), ..Faults::default() });
-        while self.server.open_connections() < count {
+
+        // The client knows that a connection works only once that connection has carried a request.
+        while self.server.open_connections() < count || self.script.lock().used_connections.len() < count {
             self.read_at_once(count).await;
         }
     }
@@ -311,8 +315,11 @@ fn scripted_server(script: Arc<Mutex<Script>>) -> Server {
     let engine = Embedded::in_memory().unwrap();
 
     Server::with_handler(move |request| {
-        let delay = script.lock().take_delay(&request);
-        let gives_error = script.lock().gives_error(&request);
+        let mut script = script.lock();
+        script.used_connections.insert(request.connection_opened);
+        let delay = script.take_delay(&request);
+        let gives_error = script.gives_error(&request);
+
         let response = request.dispatch(engine.clone());
         async move {
             if let Some(delay) = delay {
