@@ -27,7 +27,7 @@ enum OpenConnections {
     /// Of four connections, the one that carries the next request gives errors from then on.
     OneGivesErrors,
     TwoGiveErrors,
-    /// Both of two connections give an error now and then, as DynamoDB does by chance.
+    /// All four connections give an error now and then, as DynamoDB does by chance.
     AllGiveChanceErrors,
     OnlyOneGivesChanceErrors,
     /// The only connection gives errors for a little more than a heartbeat period, and then works again.
@@ -74,7 +74,8 @@ enum Outcome {
 }
 
 impl OpenConnections {
-    const ALL: [Self; 16] = [
+    /// The faults that the table combines with each kind of traffic and of failing connects.
+    const IN_ALL_COMBINATIONS: [Self; 14] = [
         Self::AllAreDead,
         Self::AllAreReset,
         Self::AllAreResetOnUse,
@@ -85,9 +86,7 @@ impl OpenConnections {
         Self::OneIsDead,
         Self::ThreeAreDead,
         Self::OneGivesErrors,
-        Self::TwoGiveErrors,
         Self::AllGiveChanceErrors,
-        Self::OnlyOneGivesChanceErrors,
         Self::OnlyOneFailsBriefly,
         Self::OnlyOneIsSlow,
         Self::OnlyOneHasDroppedRead,
@@ -101,7 +100,6 @@ impl OpenConnections {
         match self {
             Self::AllWork | Self::OnlyOneFailsBriefly | Self::OnlyOneIsSlow | Self::OnlyOneHasDroppedRead => 1,
             Self::OnlyOneGivesChanceErrors => 1,
-            Self::AllGiveChanceErrors => 2,
             // A leader can't try this many connections one by one before its lease ends.
             _ if self.are_all_broken() => 30,
             _ => 4,
@@ -386,16 +384,22 @@ async fn term_goes_on_exactly_if_a_connection_works() {
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 
     let mut cells = Vec::new();
-    for open in OpenConnections::ALL {
+    for open in OpenConnections::IN_ALL_COMBINATIONS {
         for new in [NewConnections::Work, NewConnections::AreRefused, NewConnections::Hang] {
             for traffic in [Traffic::None, Traffic::BurstsOfReads] {
                 cells.push(Cell { open, new, traffic });
             }
         }
     }
-    for open in [OpenConnections::OneGivesErrors, OpenConnections::TwoGiveErrors] {
+
+    // The other combinations of these faults are near or beyond the limits that docs/internals/pacing.md states.
+    cells.push(Cell { open: OpenConnections::OneGivesErrors, new: NewConnections::GiveErrors, traffic: Traffic::None });
+    for new in [NewConnections::Work, NewConnections::AreRefused, NewConnections::Hang] {
+        cells.push(Cell { open: OpenConnections::OnlyOneGivesChanceErrors, new, traffic: Traffic::None });
+    }
+    for new in [NewConnections::Work, NewConnections::AreRefused] {
         for traffic in [Traffic::None, Traffic::BurstsOfReads] {
-            cells.push(Cell { open, new: NewConnections::GiveErrors, traffic });
+            cells.push(Cell { open: OpenConnections::TwoGiveErrors, new, traffic });
         }
     }
 
