@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::budget::{BURST, Budget};
-use super::{FailureStreak, GiveUp};
+use super::types::{FailureStreak, GiveUp};
 use crate::protocol::types::Moment;
 
 /// A single failure closes a connection only if this many others work, because the next connect may fail after all.

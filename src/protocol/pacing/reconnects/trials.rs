@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::budget::Budget;
-use super::{ConnectionHealth, FailureStreak, GiveUp, Route};
+use super::types::{ConnectionHealth, FailureStreak, GiveUp, Route};
 use crate::protocol::types::Moment;
 
 /// A pool that still delivers responses is replaced at most once in this time, because most of its connections may work.
