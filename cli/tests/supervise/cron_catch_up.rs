@@ -40,7 +40,8 @@ fn due_seconds(place: &Place) -> Vec<i64> {
 #[track_caller]
 fn next_run_gauge(scheduler: &Serving) -> i64 {
     let metrics = scheduler.server.get("/metrics").body;
-    let line = metrics.lines().find(|line| line.starts_with("scheduled_job_next_run_timestamp_seconds{"));
+    let mut series = metrics.lines().filter(|line| line.starts_with("scheduled_job_next_run_timestamp_seconds{"));
+    let line = series.find(|line| line.contains(r#"job_name="j""#));
     let (_, value) = line.unwrap().rsplit_once(' ').unwrap();
     value.parse().unwrap()
 }
@@ -48,7 +49,9 @@ fn next_run_gauge(scheduler: &Serving) -> i64 {
 #[test]
 #[ignore = "long: the gate runs it"]
 fn job_is_overdue_behind_a_slow_catch_up_and_then_loses_nothing() {
-    let place = Place::new();
+    // A short lease might be lost on a busy host, which would end the slow run.
+    let folder = Place::new();
+    let place = folder.with_timing("default");
     place.write("crontab", CATCHES_UP_ALL);
     let scheduler = start_scheduler(&place);
     place.wait_for_line("log", "");
