@@ -20,7 +20,8 @@ struct LogLine {
     fields: Value,
 }
 
-/// The alarms that fire at any time during the story. Each is given by the part of its name after the election's name.
+/// Returns the alarms that fire at any time during the story. Each alarm's name is shortened to the suffix that follows
+/// the election's name, such as `no-leader`.
 pub(crate) fn fired_alarms(recording: &Recording, story: &Range<u32>) -> BTreeSet<String> {
     let template = std::fs::read_to_string(TEMPLATE).unwrap().replace("${Election}", NAME);
     let stack = YamlLoader::load_from_str(&template).unwrap().remove(0);
@@ -71,7 +72,8 @@ fn fires(alarm: &Yaml, match_times: &[u32], story: &Range<u32>) -> bool {
     breaches.windows(number("EvaluationPeriods") as usize).any(|window| window.iter().all(|is_breach| *is_breach))
 }
 
-/// The lines of all replicas until `end`. A process prints its metrics after each full minute of its life.
+/// Returns the EMF lines that all replicas log until `end`. A process logs its metrics after each full minute of
+/// uptime.
 fn emf_log(recording: &Recording, end: u32) -> Vec<LogLine> {
     let mut log = Vec::new();
     for owner in recording.owners() {
@@ -95,7 +97,8 @@ fn emf_log(recording: &Recording, end: u32) -> Vec<LogLine> {
     log
 }
 
-/// One line for each set of labels, with its gauges and with the increases of its counters since the `previous` scrape.
+/// Converts a scrape to one EMF line per label set. A line has the value of each gauge, and the increase of each
+/// counter since the `previous` scrape.
 fn emf_lines(scrape: &Scrape, previous: &Scrape) -> Vec<Value> {
     let mut lines_by_labels: BTreeMap<&str, Value> = BTreeMap::new();
     for (series, value) in scrape {

@@ -1,4 +1,4 @@
-//! A command can't enter the runbook without a drill.
+//! Checks that each command in the runbook is run by a drill.
 
 use crate::operator::{anchor_of, code_spans, commands_in, runbook};
 

@@ -1,6 +1,7 @@
-//! Whole incidents and ordinary days, and what the shipped alerts, dashboard and alarms make of each.
+//! Checks how the shipped alerts, dashboard and alarms react to whole incidents and to normal operation.
 //!
-//! A page means that work stands still, although no operator has paused it. `stories.rs` says what happens in each row.
+//! An alert should page only if work has stopped although no operator has paused it. Each row of the table below tests
+//! a story, which is a scenario from `stories.rs`.
 
 use std::sync::{Condvar, Mutex};
 
@@ -113,11 +114,11 @@ table! {
     shards_of_one_replica:      1 Shards,   only_replica_is_deployed               => Quiet,                [];
 }
 
-/// How many rows are being judged.
+/// The number of tests from the table above that are running now.
 static RUNNING_ROWS: Mutex<usize> = Mutex::new(0);
 static ROW_ENDED: Condvar = Condvar::new();
-/// Unlike other drills, a row hardly waits. If more rows run concurrently, replicas lose their leases on a slow
-/// machine.
+/// Limits how many rows run concurrently. Unlike other drills, a row rarely sleeps, so more rows would overload a slow
+/// machine and make replicas lose their leases.
 const MAX_RUNNING_ROWS: usize = 6;
 
 /// The permit that a row holds while it runs.

@@ -10,16 +10,16 @@ use crate::stories::{MINUTE, OPERATOR_PAUSED, SHARDS_OWNED};
 /// The namespace and the table of the incident's service.
 pub(crate) const NAMESPACE: &str = "production";
 pub(crate) const TABLE: &str = "locks";
-/// The table of the paused neighbour, which has the incident's namespace.
+/// The table of the neighbour whose election is paused. That neighbour is in [`NAMESPACE`] too.
 pub(crate) const PAUSED_TABLE: &str = "staging-locks";
 
-/// A series of `/metrics` with the labels of its target.
+/// Adds the labels of a scrape target to a series from `/metrics`, as Prometheus does.
 pub(crate) fn with_target(series: &str, namespace: &str, instance: &str) -> String {
     series.replacen('{', &format!(r#"{{namespace="{namespace}",instance="{instance}","#), 1)
 }
 
-/// The input series for promtool of three neighbours: a healthy staging system, a paused staging system, and a foreign
-/// controller. In promtool's notation, `AxN` repeats the value A, and `A+BxN` adds B in each of N steps.
+/// Returns promtool's input series for three neighbours: a healthy staging system, a paused staging system, and an
+/// unrelated controller. In promtool's notation, `AxN` repeats the value A, and `A+BxN` adds B in each of N steps.
 pub(crate) fn neighbours(recording: &Recording, interval: u32) -> Vec<Value> {
     let steps = recording.now() / interval;
     let mut input = vec![foreign_controller(interval, steps)];
@@ -47,8 +47,8 @@ pub(crate) fn neighbours(recording: &Recording, interval: u32) -> Vec<Value> {
     input
 }
 
-/// A Kubernetes controller exports a gauge of the same name. Of every ten minutes, the controller leads for three and
-/// is gone for seven.
+/// Returns the series of an unrelated Kubernetes controller that also exports the gauge [`LEADS`]. The controller
+/// alternates between leading for three minutes and being absent for seven.
 fn foreign_controller(interval: u32, steps: u32) -> Value {
     let leads_at = |time: u32| time % (10 * MINUTE) < 3 * MINUTE;
     let values: Vec<&str> = (0..steps).map(|step| if leads_at(step * interval) { "1" } else { "stale" }).collect();

@@ -105,7 +105,8 @@ impl Operator {
         commands
     }
 
-    /// Selects a command and marks it as used, so the caller must run it.
+    /// Returns the section's first command that contains `part`. The caller must run the command, because it now counts
+    /// as used.
     #[must_use]
     #[track_caller]
     pub(crate) fn command(&self, part: &str) -> String {

@@ -56,7 +56,7 @@ impl Prometheus {
 
         let announcement = place.wait_for_line("output", "Listening on");
         let address = announcement.split(' ').find_map(|field| field.strip_prefix("address=")).unwrap().to_owned();
-        // Otherwise each drill that fails would print the log of Prometheus.
+        // The log of Prometheus is removed, because each failing drill would otherwise print it.
         std::fs::remove_file(place.path().join("output")).unwrap();
         Self { _process: process, place, address }
     }
@@ -90,7 +90,7 @@ impl Prometheus {
     }
 }
 
-/// Shortens each range, step of a subquery, offset and `for:`.
+/// Divides the durations in the rules by [`SPEED_UP`]: ranges, subquery steps, offsets and `for:` clauses.
 fn shorten_durations(mut rules: String) -> String {
     for prefix in ["[", ":", "offset ", "for: "] {
         let Some((start, rest)) = rules.split_once(prefix) else { continue };

@@ -1,7 +1,8 @@
 //! The metrics of real processes, stretched over the minutes and hours that the alerts need.
 //!
-//! A story brings its replicas into a state, and then says how long that state lasts. So the values are real, and the
-//! times do not depend on the speed of the host.
+//! A story (a scenario in `stories.rs`) brings its replicas into a state, and then says how long that state lasts on a
+//! simulated timeline, the "stretched time". So the values are real, and the times do not depend on the speed of the
+//! host.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +17,7 @@ pub(crate) const NEXT_RUN: &str = "scheduled_job_next_run_timestamp_seconds";
 
 /// The value of each series of one process. A series is written as in `/metrics`: `name{label="value"}`.
 pub(crate) type Scrape = BTreeMap<String, f64>;
-/// The scrape of each running process, by the process's owner.
+/// The scrape of each running process. The key is the process's owner name, such as `web-1`.
 type Scrapes = BTreeMap<&'static str, Scrape>;
 
 /// A period of the stretched time in which the processes report the same values.
@@ -35,8 +36,8 @@ pub(crate) struct Recording {
     spans: Vec<Span>,
     /// What [`repeat_for`](Self::repeat_for) has added to the counters and fencing tokens of running processes.
     added: Scrapes,
-    /// Whether the story lets requests fail. If not, scrapes omit failed requests, because a request may time out on
-    /// a busy host.
+    /// Whether the story makes requests fail on purpose. If it does not, scrapes omit the series of failed requests,
+    /// because a request may time out by accident on a busy host.
     pub(crate) has_faults: bool,
 }
 
@@ -148,7 +149,7 @@ impl Recording {
         self.wait_until(selector, |live| live.total(selector) > before);
     }
 
-    /// Scrapes the processes once, and records those values for so many seconds.
+    /// Scrapes the processes once, and records that those values last for `seconds` of stretched time.
     pub(crate) fn record_for(&mut self, seconds: u32) {
         let wall_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
         let mut scrapes = self.scrape_all();
@@ -156,7 +157,7 @@ impl Recording {
         self.spans.push(Span { seconds: self.now()..self.now() + seconds, scrapes, wall_clock });
     }
 
-    /// Like [`total`](Self::total), but of the span that was recorded last.
+    /// Sums a metric over all processes like [`total`](Self::total), but uses the values of the last recorded span.
     pub(crate) fn recorded_total(&self, selector: &str) -> f64 {
         self.spans.last().unwrap().scrapes.values().map(|scrape| sum(scrape, selector)).sum()
     }
@@ -166,8 +167,8 @@ impl Recording {
         self.spans.pop();
     }
 
-    /// Records `cycle` once, and repeats it until so many seconds are over. Counters and fencing tokens rise in each
-    /// repetition as they did in the real cycle. No process may start or end in the cycle.
+    /// Runs `cycle` once, and repeats what it has recorded until `seconds` have passed. Counters and fencing tokens
+    /// rise in each repetition as they did in the real cycle. No process may start or end in the cycle.
     pub(crate) fn repeat_for(&mut self, seconds: u32, cycle: impl FnOnce(&mut Self)) {
         let end = self.now() + seconds;
         let first_span = self.spans.len();
@@ -195,8 +196,8 @@ impl Recording {
         }
     }
 
-    /// Records the `earlier` seconds of these replicas again, as new processes with higher fencing tokens. Replicas
-    /// that are really running report their current values meanwhile.
+    /// Appends a copy of what `owners` reported during the period `earlier`, as if they had restarted with higher
+    /// fencing tokens. Replicas that are really running report their current values throughout the copy.
     pub(crate) fn replay(&mut self, earlier: &Range<u32>, owners: &[&'static str]) {
         let token_rise = f64::from(self.now());
         let running = self.scrape_all();
@@ -251,8 +252,9 @@ impl Recording {
     }
 }
 
-/// Moves the due times of jobs by `shift` into the stretched time. A leader's due times stay as far ahead as they
-/// really were. Any other process repeats the due times that it has reported last, which are in `latest`.
+/// Converts the jobs' next run times from real time to stretched time by adding `shift`. On a leader, the next run
+/// stays as far in the future as it really was. Any other process repeats its last reported times, which `latest`
+/// keeps.
 fn stretch_due_times(scrape: &mut Scrape, shift: f64, latest: &mut Scrape) {
     let leads = sum(scrape, LEADS) > 0.0;
     let due_times = scrape.iter_mut().filter(|(series, value)| metric_of(series) == NEXT_RUN && **value > 0.0);

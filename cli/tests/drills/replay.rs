@@ -44,7 +44,8 @@ static PROMTOOL_3: LazyLock<String> = LazyLock::new(|| {
     finish(script).ok().stdout.trim().to_owned()
 });
 
-/// The path of a copy of the rules that gives each recorded series and each alert a label, as some rulers do.
+/// The path of a copy of the rules that adds a label to each recorded series and each alert, as some rule evaluators
+/// ("rulers") do.
 static LABELLED_RULES: LazyLock<PathBuf> = LazyLock::new(|| {
     let rules = std::fs::read_to_string(RULES).unwrap();
     let labelled = rules.replace("\n    rules:\n", "\n    labels: {ruler: one}\n    rules:\n");
@@ -55,7 +56,7 @@ static LABELLED_RULES: LazyLock<PathBuf> = LazyLock::new(|| {
     path
 });
 
-/// A query with a series for each red tile. It leaves out the tile that only repeats the pages.
+/// A query that returns one series per red tile of the dashboard. It omits the tile that only shows paging alerts.
 static RED_TILES: LazyLock<String> = LazyLock::new(|| {
     let mut script = Command::new("python3");
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/prometheus/tiles.py"));
@@ -102,7 +103,8 @@ pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32
         })
     };
 
-    // A page for a crash loop depends on which moments the scrapes see. For other stories, the rare scrapes suffice.
+    // Whether a crash loop pages depends on when Prometheus scrapes, so such a story is tested with both scrape
+    // intervals. For other stories, the longer interval suffices.
     let mut tests_alone = Vec::new();
     let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
     if has_exits && matches!(verdict, Verdict::Pages { .. }) {
@@ -228,7 +230,7 @@ fn tile_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
     }
 }
 
-/// The series that the rules name, as Prometheus would store them.
+/// Returns the recorded series that the alert rules use, sampled as Prometheus would have scraped them.
 fn input_series(recording: &Recording, scraping: Scraping) -> Vec<Value> {
     let rules = std::fs::read_to_string(RULES).unwrap();
     let mut input = Vec::new();
@@ -256,7 +258,7 @@ fn input_series(recording: &Recording, scraping: Scraping) -> Vec<Value> {
 /// Whether a series counts something that never happens. Most counters are idle, and they slow promtool down.
 fn is_idle_counter(series: &str, samples: &[Option<Scrape>]) -> bool {
     let metric = metric_of(series);
-    // One rule looks for the presence of this counter.
+    // The counter of dropped events is needed even if it stays 0, because an alert rule checks that it exists.
     if !is_counter(series) || metric == "leader_election_events_dropped_total" {
         return false;
     }

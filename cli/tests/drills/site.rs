@@ -14,7 +14,7 @@ use crate::prometheus::{Alert, Prometheus};
 
 /// The name of each election and group.
 pub(crate) const NAME: &str = "billing";
-/// The owners of a deployment's usual two replicas.
+/// The owner names of the two replicas that most drills start.
 pub(crate) const REPLICAS: [&str; 2] = ["web-1", "web-2"];
 pub(crate) const RUN_WORKER: &str = "dynamo-elector run billing -- sh worker";
 /// The id of the operator's access key. The replicas sign their requests with other keys.
@@ -25,12 +25,12 @@ const WORKER: &str = r#"
 while [ ! -e broken ]; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN $$" >> journal; sleep 0.5; done
 echo "worker: no column named amount" >&2; exit 3
 "#;
-/// How long a healthy site must fire no alert. The longest `for:` that a healthy start could reach is five minutes,
-/// which the drills' Prometheus shortens to 30 s.
+/// How long a healthy site must fire no alert. Alerts that could become pending during a healthy start have a `for:` of
+/// at most five minutes, which the drills' Prometheus shortens to 30 s.
 const CALM_PERIOD: Duration = Duration::from_secs(36);
 
 pub(crate) struct Site {
-    /// The replicas by their owners. This field comes first, so that the replicas end before the table does.
+    /// The replicas, keyed by owner name. This field comes first, so that the replicas are dropped before the table.
     replicas: BTreeMap<&'static str, Replica>,
     pub(crate) aws: Aws,
     prometheus: Option<Prometheus>,
@@ -233,7 +233,7 @@ impl Site {
         });
     }
 
-    /// [`wait_for_work_in`](Self::wait_for_work_in) the file `journal`.
+    /// Calls [`wait_for_work_in`](Self::wait_for_work_in) for the file `journal`.
     #[track_caller]
     pub(crate) fn wait_for_work(&self) {
         self.wait_for_work_in("journal");

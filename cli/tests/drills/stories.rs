@@ -1,5 +1,4 @@
-//! What happens to a service in the rows of `incidents.rs`. Each story begins with replicas that have worked for a
-//! while.
+//! The scenarios ("stories") that `incidents.rs` tests. Each story begins with replicas that have worked for a while.
 //!
 //! All durations are seconds of the [`Recording`]'s stretched time.
 
@@ -17,7 +16,7 @@ const INCIDENT: u32 = 13 * MINUTE;
 /// The seconds that Kubernetes waits before each restart of a container that keeps exiting.
 const BACKOFF: [u32; 7] = [10, 20, 40, 80, 160, 300, 300];
 
-/// The number of shards in a group, as a metric counts them.
+/// The number of shards in a group. It is a float because it is compared with metric values.
 const SHARD_COUNT: f64 = 2.0;
 /// The sum of a gauge that is 1 in both replicas.
 const BOTH_REPLICAS: f64 = 2.0;
@@ -57,7 +56,7 @@ pub(crate) struct Service {
     recording: Recording,
 }
 
-/// The owners of the two replicas, by what they do.
+/// The owner names of the replica that is doing work, and of the other replica.
 struct Roles {
     /// The replica that leads, or owns a shard.
     active: &'static str,
@@ -148,7 +147,7 @@ impl Service {
         }
     }
 
-    /// The metric that counts what a process works on.
+    /// The gauge that shows whether a process has work: its number of shards, or whether it leads.
     fn work_metric(&self) -> &'static str {
         if self.kind == Kind::Shards { SHARDS_OWNED } else { LEADS }
     }
@@ -172,7 +171,7 @@ impl Service {
         self.wait_until("a standstill", |live| live.total(metric) + live.total(DRAINING) < 1.0);
     }
 
-    /// Waits until all work is being done, and records that state for so many seconds.
+    /// Waits until all work is being done, and records that state for `seconds`.
     pub(crate) fn work_for(&mut self, seconds: u32) {
         loop {
             self.wait_for_work();
@@ -180,7 +179,7 @@ impl Service {
             if self.recorded_total(self.work_metric()) >= self.all_work() && self.recorded_total(IMBALANCE) < 1.0 {
                 return;
             }
-            // The work has begun to move between the wait and the recorded scrape.
+            // A handoff or a rebalance began between the wait and the scrape, so discard the scrape and retry.
             self.forget_last_span();
         }
     }
@@ -239,8 +238,8 @@ impl Service {
     }
 }
 
-/// The platform restarts both replicas with a growing backoff. `record_life` records one life of the replicas, until
-/// both have ended, and each restart replays that life.
+/// Simulates a platform that restarts both replicas with a growing backoff. `record_life` records the replicas until
+/// both have exited, and each restart replays that recording.
 fn crash_loop(service: &mut Service, record_life: impl FnOnce(&mut Service)) {
     let start = service.now();
     record_life(service);
@@ -308,7 +307,8 @@ impl ShortTerms {
     fn record(&self, service: &mut Service) {
         service.redeploy_with(&format!("--restart-limit 100/1s {}", self.options));
 
-        // A cycle must begin with a fencing token in each process that will lead in that cycle.
+        // `repeat_for` measures how much each process's fencing token rises in a cycle. So each process that leads in
+        // the cycle must already have a fencing token before the cycle begins.
         service.wait_for_work();
         self.begin_next_term(service);
 
@@ -390,7 +390,7 @@ pub(crate) fn shards_fail_at_once(service: &mut Service) {
     record_failing_shards(service, "leader_election_shards_stalled");
 }
 
-/// The work fails after 11 s. A member treats all failures alike that come after 10 s to a minute of work.
+/// The work fails after 11 s. This covers any failure after 10 to 60 s of work, because a member treats those alike.
 pub(crate) fn shards_fail_after_a_while(service: &mut Service) {
     service.site.aws.write("work", "sleep 11; exit 3");
     service.redeploy();
@@ -414,14 +414,14 @@ pub(crate) fn outage(service: &mut Service) {
     service.record_failing_requests();
 }
 
-/// The replicas can't see the pause.
+/// The operator pauses the work during an outage of the table, so the replicas can't see the pause.
 pub(crate) fn outage_and_then_pause(service: &mut Service) {
     service.begin_outage();
     service.request_pause();
     service.record_failing_requests();
 }
 
-/// The replicas can't see the end of the pause.
+/// The operator resumes the work during an outage of the table, so the replicas can't see that the pause has ended.
 pub(crate) fn pause_and_then_outage(service: &mut Service) {
     service.pause();
     service.record_for(30);
@@ -431,7 +431,8 @@ pub(crate) fn pause_and_then_outage(service: &mut Service) {
     service.record_failing_requests();
 }
 
-/// For 90 s, no replica can confirm the pause of a job that would be long overdue without that pause.
+/// A job is paused for so long that it would otherwise be overdue. Then an outage of 90 s keeps the replicas from
+/// confirming that the job is still paused.
 pub(crate) fn paused_job_and_then_short_outage(service: &mut Service) {
     run(&service.site, "dynamo-elector jobs billing pause invoices --reason maintenance").ok();
     service.wait_until("the pause", |live| live.total(PAUSED_JOBS) > 0.0);
@@ -445,7 +446,8 @@ pub(crate) fn paused_job_and_then_short_outage(service: &mut Service) {
     service.record_for(6 * MINUTE);
 }
 
-/// The first two restarts are real, because a group of shards needs two crashes to detect a loop.
+/// The first two restarts use real processes, because a group of shards needs two crashes to detect a crash loop. Later
+/// restarts are replayed from the recording.
 pub(crate) fn one_replica_keeps_crashing(service: &mut Service) {
     let crashing = service.wait_for_roles().active;
     service.kill(crashing);
@@ -550,7 +552,7 @@ pub(crate) fn failover(service: &mut Service) {
     service.work_for(INCIDENT);
 }
 
-/// A service of one replica has two replicas while it is deployed.
+/// A service that normally has one replica briefly has two during a rolling deploy.
 pub(crate) fn only_replica_is_deployed(service: &mut Service) {
     service.start("web-2");
     service.work_for(6 * MINUTE);

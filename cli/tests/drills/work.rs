@@ -29,7 +29,7 @@ fn only_replica_killed() {
 
 #[test]
 fn crash_loop() {
-    // The high limit keeps the replicas running, as a service manager does that restarts them.
+    // The high restart limit keeps the replicas running, as if a service manager restarted them.
     let site = Site::monitored().with_replicas("dynamo-elector run billing --restart-limit 1000/60s -- sh worker");
     site.wait_for_work();
     site.wait_until_calm();
@@ -40,7 +40,7 @@ fn crash_loop() {
     operator.assert_finds_cause(&site, &["no column named amount"]);
     operator.assert_ran_all("leaderelectionworkfailing");
 
-    // The sections of two related alerts lead to the same failures.
+    // The runbook's sections for two related alerts must also lead the operator to the failed work.
     let flapping = Operator::at("leaderelectionflapping", &site, "web-1");
     flapping.run_until(&site, "history", "work failed");
     flapping.assert_ran_all("leaderelectionflapping");
@@ -80,7 +80,7 @@ fn frozen_command() {
     operator.run(&site, "hand-off").ok();
     site.wait_for_work();
 
-    // With the runbook's check, the next freeze needs no operator.
+    // With the `--check` that the runbook recommends, the replicas recover from the next freeze without an operator.
     for owner in REPLICAS {
         site.start(owner, &operator.command("--check"));
     }
@@ -91,7 +91,8 @@ fn frozen_command() {
     operator.assert_ran_all("all-is-green-and-no-work-gets-done");
 }
 
-/// The first piece of work takes longer than three checks, and the progress file of an earlier term is old.
+/// The runbook's progress check must not stop a worker whose first piece of work takes longer than three checks, even
+/// if an earlier term has left a stale progress file.
 #[test]
 fn progress_check_spares_slow_work() {
     // This replica runs only to give the operator an address.
@@ -147,7 +148,7 @@ fn two_tables_of_one_name() {
     operator.assert_ran_all("leaderelectiontwoleaders");
 }
 
-/// A test can't block the runtime of the command line from outside, so the drill stops the whole process instead.
+/// A test can't block the async runtime of `dynamo-elector` from outside, so the drill suspends the whole process.
 #[test]
 fn unresponsive_process() {
     let mut site = Site::unmonitored();

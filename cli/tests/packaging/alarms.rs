@@ -20,7 +20,7 @@ const HEALTHY_JOB: &str = "#: overlap=allow catch-up=all\n@every 1s echo job_fai
 
 const HEALTHY_WORKER: &str = "echo >> runs; exec sleep 600";
 
-/// Starts the program with the arguments of an ECS template. Its worker is the script `work` in the folder.
+/// Starts the program with the arguments of an ECS template. The script `work` in `place` replaces the worker.
 fn start_task(place: &Place, template: Template, more_arguments: &[&str]) -> Running {
     let invocation = ecs(template);
     let local_arguments = invocation.arguments.iter().map(|word| match word.as_str() {
@@ -122,8 +122,8 @@ fn healthy_crontab_matches_no_failure() {
     assert_eq!(first_match(&pattern_of("FailedRuns"), &log), None);
 }
 
-/// A working process prints its first metrics only after a minute. So the test takes the metrics that a process prints
-/// at its exit, and raises the gauge in them.
+/// A running process prints its first metrics only after a minute. To avoid that wait, the test takes the metrics that
+/// a process prints when it exits, and sets the gauge in them to 1.
 #[test]
 fn leader_or_owner_of_shards_counts_as_working_and_other_lines_as_zero() {
     let cron_log = log_of(Template::Cron, HEALTHY_JOB);

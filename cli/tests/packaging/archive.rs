@@ -1,4 +1,4 @@
-//! The static program of a release archive, as PID 1 in an otherwise empty root directory.
+//! Runs the static binary from a release archive as PID 1 in an otherwise empty root directory.
 //!
 //! The gate builds no archive. The release workflow runs these tests, and so can you:
 //! `RELEASE_ARCHIVE="$(packaging/build)" cargo test --test packaging -- --ignored archive::`
@@ -145,7 +145,8 @@ fn archive_resolves_a_name_and_speaks_tls() {
     write_resolv_conf("search search\noptions ndots:1\n");
     run("status billing").ends_with(1);
 
-    // With a pod's default of 5, musl's resolver tries the search domain, and stops at the response without an address.
+    // With `ndots:5`, the default in a Kubernetes pod, musl's resolver tries the search domain first, and gives up when
+    // the response has no address.
     write_resolv_conf("search search\noptions ndots:5\n");
     assert_contains(run("status billing").ends_with(2).stderr, "DNS has no address");
 }

@@ -86,8 +86,8 @@ fn cloudformation() -> Value {
     parse_yaml(&text)[0]["Resources"].take()
 }
 
-/// A subcommand that runs a workload exits with 125, so that its own error differs from the usual errors of the
-/// workload.
+/// A subcommand that runs a workload exits with 125 on a usage error, so that callers can tell this error from the
+/// workload's usual exit statuses.
 #[test]
 fn wrong_options_have_their_own_exit_code() {
     for (line, exit_status) in [

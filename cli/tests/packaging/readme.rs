@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::read;
 
-/// Types the commands of "Try it" that follow the build, with the table in the test's own folder.
+/// Runs the commands that follow the build step in the README's section "Try it". The table is in the test's folder.
 fn try_it(place: &Place) -> Running {
     let readme = read("README.md");
     let mut lines = readme.lines().skip_while(|line| !line.starts_with("export DYNAMO_ELECTOR_EMBEDDED="));

@@ -38,7 +38,7 @@ fn blocks_with_commands(document: &str) -> impl Iterator<Item = &str> {
 
 /// Runs a code block in `folder`. Returns its output, which has one line per call of `dynamo-elector`.
 fn run_block(block: &str, folder: &Path) -> String {
-    // Only Bash allows a dash in the name of a function.
+    // The shell function is called `program`, because `sh`, unlike Bash, allows no dash in a function name.
     let block = block.replace("dynamo-elector ", "program ");
     // A test must not listen on a public address.
     let block = block.replace(" :4040", " 127.0.0.1:0");

@@ -14,12 +14,13 @@ const SHARED_OPTIONS_HINT: &str =
 
 fn help(path: &[&str]) -> String {
     let mut command = program();
-    // The help shows the values of variables, and is wrapped at `COLUMNS`.
+    // The environment is cleared, because the help shows the values of environment variables and wraps at `COLUMNS`.
     command.env_clear().arg("help").args(path);
     finish(command).ok().stdout
 }
 
-/// The commands that a page of the help lists. The further lines of their descriptions are indented more deeply.
+/// Returns the commands that a help page lists. Continuation lines of descriptions are recognised by their deeper
+/// indentation, and skipped.
 pub(crate) fn commands_in(help: &str) -> Vec<&str> {
     let lines = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());

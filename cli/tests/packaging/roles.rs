@@ -26,7 +26,8 @@ const SERVICES: [&str; 5] = [
 /// Commands that show a leader until they are stopped.
 const VIEWS: [&str; 4] = ["watch billing", "watch", "ui --listen unix:http", "top"];
 
-/// Commands for an election with two candidates. Like the next three lists, they run in this order, each to its end.
+/// Commands for an election with two candidates. The commands in this list and in the next three lists run
+/// sequentially, in the listed order.
 const OF_ELECTIONS: [&str; 13] = [
     "status billing --verify",
     "is-leader billing --owner one",
@@ -86,7 +87,8 @@ const FOR_CLIENTS: &str = "serve --for-clients billing --fence-record --listen u
 /// Commands that must send no request.
 const WITHOUT_TABLE: [&str; 4] = ["table policy admin", "cron --dry-run crontab", "completions bash", "man"];
 
-/// Flags that change neither the action nor the key of any request, and the flags of `doctor`, which has its own tests.
+/// Flags that need no test here: they change neither the action nor the key of any request, or they belong to `doctor`,
+/// which has its own tests.
 const OTHER_FLAGS: &str = "
     --portable-guard
     --account --advertise --allow-new-privileges --api-token-file --background --by --catch-up --check --check-every
@@ -154,8 +156,8 @@ fn assert_nothing_denied(aws: &Aws) {
     assert!(denied.is_empty(), "the policies have denied {denied:?}");
 }
 
-/// Whether a request is the optional read by which a verb looks for a group with the name of its election, or the
-/// reverse.
+/// Whether `request` is the optional read with which a command checks for a name clash. A command for an election looks
+/// for a group of shards with the same name, and vice versa.
 fn looks_for_same_name(line: &str, request: &str) -> bool {
     let key = match line.split(' ').collect::<Vec<_>>()[..] {
         ["pause" | "resume", name, ..] => format!("{name}#shards"),
@@ -174,7 +176,7 @@ fn assert_all_allowed(aws: &Aws, lines: &[&str]) {
         denied.retain(|request| !looks_for_same_name(line, request));
 
         let _case = case!(line, done);
-        // Exit status 1 is a finding and no error, for example that there is nothing to cancel.
+        // Exit status 1 is not an error but a negative answer, for example that there is nothing to cancel.
         assert_in_range("the exit status", done.code, 0..=1);
         assert_lacks(&done.stdout, "denied");
         // `doctor` probes the keys of other roles too.
@@ -285,7 +287,7 @@ fn verbs_for_shards_work_under_their_policies() {
     assert_all_allowed(&aws, &OF_SHARDS);
 }
 
-/// All that the help lists.
+/// All subcommands and flags that the program's help lists.
 #[derive(Debug, Default)]
 struct Help {
     /// The words of each command that has no subcommands, such as `["jobs", "pause"]`.

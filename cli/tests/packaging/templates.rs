@@ -10,7 +10,7 @@ use crate::{ECS_TASKS, TERRAFORM_MODULE, cloudformation, parse_yaml, read, read_
 /// The name of the election in the templates.
 pub(crate) const NAME: &str = "nightly-billing";
 
-/// The time that `docs/deploy.md` adds to the work's time to stop, to get the grace period.
+/// The margin by which a grace period must exceed the time that the work needs to stop, according to `docs/deploy.md`.
 const HANDOFF: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,8 +222,8 @@ fn templates_leave_a_healthy_service_alone() {
     }
 }
 
-/// The other probes don't fit: `/startupz` always passes after its first success, and `/readyz` fails in an outage of
-/// the table.
+/// The health check must use `/livez`, because `/startupz` always passes after its first success, and `/readyz` fails
+/// in an outage of the table.
 #[test]
 fn ecs_checks_liveness() {
     for file in ECS_TASKS {

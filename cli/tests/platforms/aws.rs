@@ -27,7 +27,8 @@ fn cloudformation_and_terraform_make_the_same_and_ecs_takes_the_definitions() {
     assert_eq!(created["service"], "ACTIVE");
     assert_eq!(created["definitions"].as_array().unwrap().len(), 4, "{}", created["definitions"]);
 
-    // MiniStack would create an existing table again, which AWS refuses. So the second stack must not try.
+    // AWS refuses to create a table that exists, but MiniStack does not. So the test itself checks that the second
+    // stack creates no table.
     assert_eq!(created["tables"], json!([1, 0]), "the number of tables in each stack");
 
     let stack = &created["cloudformation"];

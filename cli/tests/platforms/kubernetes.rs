@@ -37,7 +37,7 @@ struct Pods {
 }
 
 impl Pods {
-    /// Creates the namespace, and points the template at the site. No pod starts yet.
+    /// Creates the namespace, and configures the template to use the table and journal of `site`. No pod starts yet.
     fn new(site: &Site, namespace: &str, template: Template) -> Self {
         let node = shared_node();
         let print_manifests = match template {
@@ -83,8 +83,8 @@ impl Pods {
         }
     }
 
-    /// The `args` of the container that runs `dynamo-elector`. In the worker's template they follow the subcommand, and
-    /// in the sidecar's template they begin with it.
+    /// The `args` of the container that runs `dynamo-elector`. In the sidecar's template they begin with the
+    /// subcommand, whereas in the worker's template they begin after the subcommand.
     fn arguments(&mut self) -> &mut Vec<Value> {
         self.containers().find_map(|container| container.get_mut("args")?.as_array_mut()).unwrap()
     }
@@ -152,8 +152,8 @@ impl Pods {
         site.assert_no_overlap_or_denial();
     }
 
-    /// Whether a pod gives this reason for its failure. A sidecar stays unready and gives the reason at `/readyz`. A
-    /// failed trial ends its container, so the reason is in the previous log.
+    /// Whether a pod reports `reason` for its failure. A sidecar stays unready and reports the reason at `/readyz`. A
+    /// failed `--trial` makes the container exit, so the reason is in the log of the previous container.
     fn has_failed_for(&self, pod: &Value, reason: &str) -> bool {
         let Some(address) = pod["status"]["podIP"].as_str() else { return false };
         let probe = format!("curl --silent --max-time 5 http://{address}:4040/readyz");

@@ -107,7 +107,7 @@ pub(crate) fn run_life_cycle(template: Template, site: &Site, replicas: &mut imp
     failover
 }
 
-/// Checks that the platform has left time for the release of the leases, although the worker ignores SIGTERM.
+/// Checks that the platform's grace period was long enough to release the leases, although the worker ignores SIGTERM.
 #[track_caller]
 fn assert_leases_were_released(template: Template, site: &Site) {
     // An election has one lease, whereas each member of a group of shards has its own.

@@ -84,7 +84,7 @@ impl Machine {
     fn boot_empty(name: &str, input: Stdio) -> Self {
         let host_state_at_boot = host_state();
 
-        // The launcher has its own process group, so that it can clean up after a signal for the test's group.
+        // The launcher has its own process group, so that it survives a signal to the test's group and can clean up.
         let mut command = Command::new(script("machine"));
         command.arg(name).process_group(0).stdin(input).stdout(Stdio::piped());
         let mut launcher = command.spawn().unwrap();

@@ -48,7 +48,8 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         }
         assert!(started_at.elapsed() < WAIT_LIMIT, "{what}: not in time");
 
-        // A condition may start a process. The pause grows with that cost, which leaves the processors to the platform.
+        // Checking the condition may be expensive, because it can start a process. The sleep is proportional to the
+        // time that the check took, so that polling leaves CPU time for the platform under test.
         let pause = (5 * asked_at.elapsed()).clamp(Duration::from_millis(50), Duration::from_secs(2));
         std::thread::sleep(pause);
     }

@@ -130,7 +130,8 @@ impl Site {
     ) {
         let shared = Arc::clone(&self.shared);
         spawn(move || {
-            // Pods may outlast their test, and the table of another test may then have the same port.
+            // Stop accepting when the test ends, because its pods may outlive it and would otherwise reach the table of
+            // another test that has reused the port.
             while let Ok((client, address)) = listener.accept()
                 && !shared.lock().unwrap().has_test_ended
             {
@@ -157,8 +158,8 @@ impl Site {
         by_work
     }
 
-    /// Waits until `work_units` units of work each have a new report, and the latest report of each is wanted. Returns
-    /// those latest reports.
+    /// Waits until `work_units` units of work each have a new report, and the latest report of each satisfies
+    /// `is_wanted`. Returns those latest reports.
     #[track_caller]
     pub(crate) fn wait_for_reports(
         &self,
@@ -182,7 +183,7 @@ impl Site {
         latest.into_values().filter(is_wanted).collect()
     }
 
-    /// Waits for a new report that is wanted, and returns it.
+    /// Waits for a new report that satisfies `is_wanted`, and returns it.
     #[track_caller]
     pub(crate) fn wait_for_report(&self, what: &str, is_wanted: impl Fn(&Report) -> bool) -> Report {
         self.wait_for_reports(what, 1, is_wanted).remove(0)

@@ -102,12 +102,13 @@ fn each_unit_lives_on_systemd() {
 
         let failover = run_life_cycle(template, &site, &mut units);
 
-        // The lease of the killed leader must be released: waiting for its expiry takes at least 3/4 of a lease.
+        // A failover within 3/4 of a lease proves that the killed leader's lease was released, because waiting for its
+        // expiry takes at least that long.
         if template == Template::Worker {
             assert_in_range("the time without work after the kill", failover, ..LEASE * 3 / 4);
         }
 
-        // The journal must know the priority of each line of the log.
+        // journald must know the priority of each log line, so that filtering by priority works.
         let query = format!("journalctl --quiet --priority warning --unit {UNIT} --identifier dynamo-elector");
         let warnings: String = units.machines.iter().map(|machine| machine.run(&query)).collect();
         assert_contains(&warnings, " WARN ");

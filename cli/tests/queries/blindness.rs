@@ -1,4 +1,5 @@
-//! Views whose own process is partitioned from the table or suspended, and views of leaders that can't write.
+//! What the views (`ui`, `watch` and `status`) report if their own process is partitioned from the table or suspended,
+//! or if the leader can't write.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -166,7 +167,7 @@ fn pages_do_not_call_refused_writes_a_crash() {
 
         refuses_writes.store(true, Ordering::SeqCst);
 
-        // The leader's own pages know the cause.
+        // The web pages that the leader itself serves name the exact cause, because the leader has seen the error.
         wait_until("the cause", || {
             let page = leader.wait_for_without("/ui/", "e needs attention", &["crashed", "can't be read"]);
             page.contains("No leader: ") && page.contains(cause)

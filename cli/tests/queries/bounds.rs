@@ -21,8 +21,8 @@ use crate::viewer::Viewer;
 
 /// The heartbeat period of the default timing, in seconds.
 const HEARTBEAT: f64 = 2.5;
-/// The tolerance of a comparison, in seconds. Records have whole milliseconds, and `history` reads its clock anew for
-/// each time that it prints.
+/// The tolerance of a comparison, in seconds. It is needed because records store whole milliseconds, and because
+/// `history` reads the clock again for each timestamp that it prints.
 const PRECISION: f64 = 0.01;
 /// The step to which `history` rounds its text, in seconds.
 const ROUNDING: f64 = 0.1;
@@ -45,7 +45,7 @@ struct Work {
     ended: Option<f64>,
 }
 
-/// The work of each term, by its fencing token.
+/// The work of each term, keyed by the term's fencing token.
 type WorkLog = BTreeMap<u64, Work>;
 
 async fn work_in_each_term(locks: LockClient, worker: usize, start: Instant, log: Arc<Mutex<WorkLog>>) {
@@ -157,7 +157,7 @@ fn slack_of_bounds(seed: u64, incident: Incident) -> Vec<f64> {
 
     let mut slacks = Vec::new();
     for (row, term) in text.lines().skip(1).zip(document["terms"].as_array().unwrap()) {
-        // The truth is known only for a term that has reached its worker, and that has a successor.
+        // The true length and gap are known only if a worker has logged this term, and a later term was logged too.
         let fencing_token = term["fencing_token"].as_u64().unwrap();
         let Some(work) = log.get(&fencing_token) else { continue };
         let Some((_, next_work)) = log.range(fencing_token + 1..).next() else { continue };
@@ -201,7 +201,7 @@ fn no_bound_contradicts_the_workers_after_lost_late_and_unseen_heartbeats() {
 #[ignore = "long: the gate runs it"]
 fn bounds_after_a_plain_crash_are_within_one_heartbeat() {
     let seeds = [0, 1, 2];
-    // Each crash has a length and a gap, as text and as JSON.
+    // `history` gives four bounds per crash: for the term's length and for the following gap, each as text and as JSON.
     let bounds_per_crash = 4;
 
     let slacks: Vec<f64> = seeds.into_iter().flat_map(|seed| slack_of_bounds(seed, Incident::Crash)).collect();
@@ -230,7 +230,8 @@ async fn bounds_are_not_rounded_past_the_truth() {
     assert_contains(&history, "at most 3 min");
 }
 
-/// The lease lasts until the operator ends it, but the work has ended with the crash.
+/// A crashed leader's lease lasts until the operator runs `unlock`. The reported gap must still include the time before
+/// the unlock, because the work stopped at the crash.
 #[test]
 fn unlock_hides_no_outage() {
     let table = Place::with_table();

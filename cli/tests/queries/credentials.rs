@@ -78,7 +78,7 @@ fn laptop() -> Aws {
     aws
 }
 
-/// For each of these settings, boto3 signs with the same key.
+/// For each of these settings, the expected access key is the one with which boto3 signs.
 #[test]
 fn requests_are_signed_by_the_identity_of_the_aws_cli() {
     let aws = laptop();
@@ -244,7 +244,8 @@ fn system_without_authorities_gets_built_in_ones() {
     assert_contains(report, "certificate authorities built in");
 }
 
-/// The program has the same build of jiff as this test. On a system without time zones, jiff uses its bundle.
+/// On a system without a time zone database, jiff uses its bundled copy. Checking the bundle in this process is enough,
+/// because the program links the same build of jiff.
 #[test]
 fn time_zones_are_built_in() {
     jiff::tz::TimeZoneDatabase::bundled().get("Europe/Berlin").unwrap();

@@ -22,7 +22,7 @@ use crate::viewer::{UI, Ui, Viewer};
 /// The client that has written a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Writer {
-    /// Only the record versions of this release contain the time of the write.
+    /// The current version of this program. Only this writer encodes the time of the write in `recordVersionNumber`.
     ThisRelease,
     OlderRelease,
     Java,
@@ -84,7 +84,7 @@ struct Cost {
     reads_of_dead_records: usize,
 }
 
-/// The cost of the requests since the last call.
+/// Counts the scans and reads that `aws` has received since the previous call of this function.
 fn take_cost(aws: &Aws) -> Cost {
     let calls = aws.calls();
     let scans = calls.iter().filter(|call| call.action == "Scan" && call.body["ExclusiveStartKey"].is_null());
@@ -92,7 +92,8 @@ fn take_cost(aws: &Aws) -> Cost {
     Cost { scans: scans.count(), reads_of_dead_records: reads.count() }
 }
 
-/// Checks how many scans `list`, `ui` and `top` each need to find that many dead locks are free, beside a live leader.
+/// Fills a table with many dead locks and one live leader. Checks that `list`, `ui` and `top` each need exactly `scans`
+/// scans to report the dead locks as free.
 async fn assert_views_need_scans(writer: Writer, scans: usize) {
     let _case = case!(writer);
     let count = dead_record_count();
@@ -222,7 +223,8 @@ async fn long_lease_that_ended_a_day_ago_is_expired_after_one_read() {
     aws.table.wait_for_line("output", "no process leads");
 }
 
-/// An emulator accepts the writes of a holder whose clock is a day behind. The versions of that live holder look old.
+/// A DynamoDB emulator accepts writes from a holder whose clock is a day behind. The timestamps in that holder's record
+/// versions then look old, although the holder is alive.
 #[tokio::test]
 async fn is_leader_and_verify_trust_no_old_time() {
     let table = Place::with_table();

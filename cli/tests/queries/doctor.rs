@@ -1,4 +1,4 @@
-//! `doctor`. The results of its checks of the machine differ between machines, so these tests read the other checks.
+//! Tests of `doctor`. They expect no particular result from checks such as `clock` and `cpu`, which depend on the host.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
@@ -198,8 +198,8 @@ fn throttled_writes_are_a_problem_and_hide_no_role() {
 
     assert_contains(&report, "UpdateItem on billing was throttled");
     assert_lacks(&report, "not granted");
-    // All five attempts must fit into the time limit. The SDK's default of four attempts, with pauses of up to 7 s,
-    // would fit only by chance.
+    // `doctor` must fit all five attempts at the throttled write into its operation timeout. The SDK's default of four
+    // attempts, with a backoff of up to 7 s, would fit only by chance.
     let calls = aws.calls();
     let attempts = calls.iter().filter(|call| call.action == "UpdateItem" && call.key() == Some("billing"));
     assert_eq!(attempts.count(), 5);

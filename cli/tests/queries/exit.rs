@@ -2,7 +2,7 @@
 
 /// The answer is no: there is no leader or no such name, a check has found a problem, or a request was refused.
 pub(crate) const NO: i32 = 1;
-/// An error has prevented the answer to a query, or a change.
+/// An error has kept the program from answering a query or from making a change.
 pub(crate) const UNKNOWN: i32 = 2;
 /// The command of `run` has reached `--restart-limit`.
 pub(crate) const TOO_MANY_RESTARTS: i32 = 122;

@@ -20,7 +20,7 @@ pub(crate) fn fix(report: &Done, name: &str) -> Option<String> {
     check(report, name)["fix"].as_str().map(str::to_owned)
 }
 
-/// Checks that the report has a check with any result.
+/// Asserts that the report contains the check `name`, whatever its result is.
 #[track_caller]
 pub(crate) fn assert_checked(report: &Done, name: &str) {
     assert!(check(report, name)["result"].is_string(), "the check {name} has no result: {report:?}");

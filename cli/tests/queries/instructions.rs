@@ -105,7 +105,7 @@ fn instructions_without_a_leader_are_refused() {
     wait_until("the release", || leader(&table).is_none());
 
     assert_contains(table.run("transfer billing --to web-1").ends_with(exit::NO).stderr, "nobody leads billing");
-    // A missing `--to` is an error, and no refusal.
+    // A missing `--to` is a usage error, so the exit status differs from that of a refused transfer.
     table.run("transfer billing").ends_with(exit::UNKNOWN);
 }
 
@@ -128,8 +128,8 @@ fn handoff_without_another_candidate_is_no_success() {
     assert_contains(table.run("hand-off billing").ends_with(exit::NO).stdout, "web-1 leads again");
 }
 
-/// A plain lock stands in for the leader of a release that knows no requests: both renew their lease, and keep the
-/// attributes that they don't know.
+/// A plain lock simulates a leader whose software version does not support operator requests. Both renew their lease,
+/// and preserve the attributes that they don't know.
 #[tokio::test]
 async fn leader_that_ignores_requests_is_reported() {
     let table = Place::with_table();

@@ -115,7 +115,7 @@ async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
         assert_contains(&without_leader, part);
     }
 
-    // The next leader does not have the job, so the run stays open.
+    // The next leader does not define this job, so the interrupted run is never completed.
     let _next_leader = table.lead("billing", "web-2");
     let with_leader = table.run("jobs billing list").ends_with(exit::NO).stdout;
     assert_contains(&with_leader, "interrupted");

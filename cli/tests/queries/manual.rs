@@ -11,7 +11,7 @@ use crate::support::run_without_table;
 fn visible_commands() -> Vec<String> {
     let help = run_without_table("--help").ok().stdout;
     let lines = help.split("\n\n").filter(|section| section.starts_with("Commands")).flat_map(str::lines);
-    // The further lines of a description are indented more deeply, so their first word is empty.
+    // Continuation lines of a description are indented more deeply, so they yield an empty name, which is dropped.
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let commands: Vec<String> = names.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect();
     assert!(commands.iter().any(|name| name == "is-leader"), "the test can't read the help: {commands:?}");
@@ -35,7 +35,8 @@ impl ManPages {
     }
 }
 
-/// Checks that a wrong line of `run`, `lock`, `cron` or `serve` gets this tip, and no suggestion of a similar spelling.
+/// Checks that the error for an invalid command line of `run`, `lock`, `cron` or `serve` contains `tip`, and does not
+/// suggest a similar spelling.
 #[track_caller]
 fn assert_gets_tip(line: &str, tip: &str) {
     let _case = case!(line);
@@ -219,6 +220,6 @@ fn name_may_come_first_and_each_server_takes_both_options() {
     wait_for("the pages", || server_at("ui").send("GET /ui/", "").ok());
 
     assert_contains(place.run("cron e crontab --dry-run").ok().stdout, "true");
-    // Two names are an error.
+    // Naming the election both as a positional argument and with `--name` is an error.
     place.run("cron e crontab --name f").ends_with(exit::FAILED);
 }

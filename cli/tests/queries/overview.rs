@@ -73,7 +73,7 @@ fn process_is_shown_under_its_id() {
     ui.wait_for("/ui/election?name=e", "<strong>web-1 (");
 }
 
-/// Histories are the largest items of a table. No listing shows them, but each scan pays for them.
+/// Term histories are the largest items in a table. No listing shows them, but each scan consumes read units for them.
 #[tokio::test]
 async fn scans_are_paced_by_what_they_consume() {
     let aws = Aws::start();
@@ -83,7 +83,8 @@ async fn scans_are_paced_by_what_they_consume() {
         aws.table.put_texts(&[("key", &key), ("pastTerms", &history), ("isReleased", "1")]).await;
     }
 
-    // With the shorter time limits of other timings, a busy host would repeat a page of the scan.
+    // The test uses `--timing economy` for its long timeouts. With shorter timeouts, `ui` could retry a page of the
+    // scan on a busy host, which would add read units.
     let viewer = Viewer::new(&aws);
     let ui = Ui::start(&aws.table, viewer.command(&format!("--timing economy {UI}")));
     let page = ui.wait_for("/ui/", "a table scan");

@@ -18,7 +18,7 @@ fn second_operator_learns_whose_pause_it_is() {
     assert_lacks(first_pause, "already");
     table.wait_for_line("output", "ci has paused the election: migration-1");
 
-    // Pipelines often share a name, and may share a reason.
+    // The same `--by` and `--reason` must get the notice too, because different CI pipelines may use the same values.
     for options in ["--by bob", "--by ci --reason migration-1", "--keep-leader"] {
         let _case = case!(options);
         let second_pause = table.run(&format!("pause e -y {options}")).ok().stdout;
@@ -57,7 +57,7 @@ fn paused_crontab_needs_no_attention() {
     ui.wait_for_without("/ui/jobs?name=e", "after the resume", &["overdue"]);
     ui.wait_for_without("/ui/", "e is paused", &["attention"]);
 
-    // After the resume, `ui` still has the late jobs of the pause in its cache.
+    // After the resume, `ui` must not report the job as overdue, although its cache still has the state from the pause.
     table.run("resume e").ok();
     ui.wait_for_without("/ui/", "e has a leader", &["overdue", "No leader since"]);
 }

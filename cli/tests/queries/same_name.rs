@@ -28,7 +28,7 @@ fn no_verb_is_content_with_the_old_record_while_the_group_works() {
     let status = table.run("status e --json").ends_with(exit::NO).json();
     assert_contains(status["problem"].as_str().unwrap(), ADVICE);
 
-    // The old record can be retired. `pause` still objects afterwards, until the shards are paused too.
+    // The election's old record can be retired. `pause` still exits with 1 afterwards, until the shards are paused too.
     assert_contains(table.run("retire e -y").ok().stderr, ADVICE);
     table.run("pause e -y").ends_with(exit::NO);
     table.run("doctor e").ok();
@@ -106,7 +106,7 @@ fn plain_election_costs_one_more_read_which_may_be_denied() {
         report
     };
 
-    // A candidate may not read the shard map.
+    // The policy `candidate` does not allow reading the shard map.
     assert_lacks(pause_and_resume_as("admin"), "can't read");
     assert_contains(pause_and_resume_as("candidate"), "can't read");
 

@@ -79,7 +79,7 @@ fn self_test_passes_as_a_candidate_and_changes_no_election() {
 #[ignore = "long: the gate runs it"]
 fn self_test_names_the_condition_that_a_store_ignores() {
     for (marker, failing_step) in [(":ten", "responses"), ("#pause)", "claims"), ("selfTestFence", "fence")] {
-        // The store treats the condition of each request with the marker as true.
+        // The faulty store ignores the condition expression of each request that contains `marker`.
         let aws = Aws::start();
         aws.rule(move |call| {
             if call.body.to_string().contains(marker) {
@@ -153,7 +153,8 @@ fn assert_each_missing_grant_is_named(role: &str, policies: &str) {
     assert_lacks(aws.run(&doctor).stdout, "denied");
 
     for (action, key_pattern, other_grants) in all_grants.without_each_grant() {
-        // The case of the scheduler already covers the grants that a fenced writer has as a candidate.
+        // The run for the role `scheduler` already tests the grants that `fenced-writer` gets from the policy
+        // `candidate`.
         if role == "fenced-writer" && action != "ConditionCheckItem" {
             continue;
         }
@@ -162,7 +163,7 @@ fn assert_each_missing_grant_is_named(role: &str, policies: &str) {
 
         let report = aws.run(&doctor);
 
-        // `doctor` probes a pattern with the key that has 0 for each wildcard.
+        // To probe a key pattern, `doctor` replaces each wildcard in the pattern with `0`.
         let finding = match key_pattern {
             Some(pattern) => format!("{action} is denied for {}\"", pattern.replace(['*', '?'], "0")),
             None => action,
@@ -211,7 +212,7 @@ fn self_test_finds_responses_that_lack_what_recovery_needs() {
     let aws = Aws::start();
     let run_self_test = || aws.run("doctor --self-test --name billing").ends_with(exit::NO).stdout;
 
-    // The store leaves the item out of a refusal.
+    // The faulty store does not return the item when a conditional write fails.
     aws.rule(|call| {
         call.body.as_object_mut().unwrap().remove("ReturnValuesOnConditionCheckFailure");
         true

@@ -35,8 +35,8 @@ async fn file_that_is_opened_again_has_one_holder() {
     let link = table.path().join("link.db");
     symlink("locks.db", &link).unwrap();
 
-    // Closing the file must not drop the holder's file locks. Otherwise the next process would take itself for the last
-    // user of the file, and would delete the write-ahead log at its end.
+    // Closing a second handle to the file must not drop this process's file locks. Otherwise the next process would
+    // assume that it is the file's last user, and would delete the write-ahead log when it exits.
     let _second_engine = Embedded::open(table.file()).unwrap();
     drop(Embedded::open(link).unwrap());
     table.run("doctor");
@@ -65,7 +65,8 @@ fn database_of_one_process_is_refused() {
     assert_eq!(fs::read_dir(table.path()).unwrap().count(), 0, "a refused path must create no file");
 }
 
-/// SQLite finds the write-ahead log by the name of the file, so each name would have its own holders.
+/// SQLite derives the path of the write-ahead log from the file's name. Processes that use different names would
+/// therefore not see each other's writes, and could hold the same lock.
 #[tokio::test]
 async fn second_name_of_the_file_is_refused() {
     let table = Place::with_table();
@@ -75,8 +76,8 @@ async fn second_name_of_the_file_is_refused() {
     fs::hard_link(table.file(), &second_name).unwrap();
     assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "hard link");
 
-    // Without its first name, the file was renamed while in use. A file that is mounted without its folder looks the
-    // same.
+    // Removing the original name amounts to renaming the file while it is in use. A file that is bind-mounted without
+    // its folder looks the same to the engine.
     fs::remove_file(table.file()).unwrap();
     assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "in use");
     assert_contains(Embedded::open(second_name).unwrap_err(), "in use");

@@ -1,5 +1,4 @@
-//! Commands that know nothing about the table when they start, and that end soon, like the commands in a system's
-//! crontab.
+//! Short-lived commands, such as those that a system's crontab runs. They start without any knowledge of the table.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::Place;
@@ -36,13 +35,13 @@ fn short_commands_send_only_the_requests_that_they_need() {
     let aws = Aws::start();
     let take_actions = || aws.calls().into_iter().map(|call| call.action).collect::<Vec<_>>();
 
-    // Only the first requests are certain. On a busy machine, a process may also ask whether the table expires items.
+    // Only the first requests are compared, because on a busy machine a process may also read the table's TTL setting.
     aws.run("lock k -- true").ok();
     assert_eq!(take_actions()[..3], ["DescribeTable", "GetItem", "UpdateItem"]);
     aws.run("status k").ends_with(exit::NO);
     assert_eq!(take_actions()[..1], ["GetItem"]);
 
-    // Although `status` does not begin with DescribeTable, it explains a wrong table as well as `lock` does.
+    // `status` does not begin with `DescribeTable`, but must give the same error as `lock` for wrong table options.
     for (wrong_option, cause) in [("--table missing", "table create"), ("--partition-key id", "partition key")] {
         let status_error = aws.run(&format!("{wrong_option} status k")).stderr;
         let lock_error = aws.run(&format!("{wrong_option} lock k -- true")).stderr;

@@ -11,7 +11,7 @@ fn usual_spellings_work_as_the_clean_form() {
     const ECONOMY_LEASE_MS: u64 = 30_000;
     let aws = Aws::start();
 
-    // A flag's variable has several spellings, a timing may have capitals, and a duration may lack its unit.
+    // A boolean environment variable has several spellings, `--timing` ignores case, and a duration may lack its unit.
     for (value, means_true) in [("1", true), ("YES", true), ("0", false), ("", false)] {
         aws.run(&format!("DYNAMO_ELECTOR_FENCE_RECORD={value} lock billing --timing ECONOMY --wait 30 -- true")).ok();
         let uses_fence_record = aws.calls().iter().any(|call| call.key() == Some("billing#fence"));

@@ -1,5 +1,5 @@
-//! The views distinguish stopped, paused and finished work. Their advice for work that has ended for good clears the
-//! warning.
+//! The views distinguish stopped, paused and finished work. If work has ended permanently, running the command that a
+//! view suggests clears the warning.
 
 use std::process::Command;
 

@@ -46,7 +46,7 @@ pub(crate) fn start_two_shards(table: &Place) -> Running {
     member
 }
 
-/// Reads a terminal until the output is as wanted. Returns the output up to then.
+/// Reads a terminal until the output satisfies `is_wanted`. Returns the output up to then.
 #[track_caller]
 pub(crate) fn wait_for_screen(what: &str, mut terminal: &File, is_wanted: impl Fn(&str) -> bool) -> String {
     let mut output = Vec::new();
@@ -64,7 +64,7 @@ pub(crate) fn column(list: &Value, field: &str) -> Vec<Value> {
     list.as_array().unwrap().iter().map(|object| object[field].clone()).collect()
 }
 
-/// Lets the election `e` have this number of short terms.
+/// Runs `terms` short terms of the election `e`, one after another.
 #[track_caller]
 pub(crate) fn run_terms(table: &Place, terms: usize) {
     for _ in 0..terms {
@@ -79,7 +79,8 @@ pub(crate) async fn put_past_terms(table: &Place, terms: &[&str]) {
     table.put_texts(&[("key", "e#terms"), ("recordVersionNumber", "v"), ("pastTerms", &text)]).await;
 }
 
-/// Writes a record as a heartbeat of the Java client does. Its owner is `java`, and its version contains no time.
+/// Writes a record as a heartbeat of the Java client does. The owner is `java`, and the record version has no
+/// timestamp.
 pub(crate) async fn put_java_heartbeat(table: &Place, key: &str, lease_ms: u64, version: u32) {
     let lease = lease_ms.to_string();
     let version = version.to_string();

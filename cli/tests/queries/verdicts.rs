@@ -13,12 +13,13 @@ use crate::exit;
 use crate::support::{column, put_java_heartbeat, put_past_terms, run_terms, start_two_shards};
 use crate::viewer::Viewer;
 
-/// Record versions that say nothing about a recent heartbeat. Older releases write versions without a time.
+/// Values of `recordVersionNumber` that are no evidence of a recent heartbeat. Older versions of the program write
+/// values without a timestamp.
 const VERSION_WITHOUT_TIME: &str = "0b6f3c52-1d0e-4c57-9a53-6f2f1b1f6f10";
 const VERSION_FROM_2020: &str = "016f5e66-e800-7000-8000-000000000000";
 const VERSION_FROM_2100: &str = "03bb2cc3-d800-7000-8000-000000000000";
 
-/// Gives a record the version that its holder would have written with another clock or release.
+/// Overwrites a record's `recordVersionNumber`, to simulate a holder with a wrong clock or an older software version.
 async fn set_version(table: &Place, name: &str, version: &str) {
     let update = json!({
         "TableName": "locks", "Key": { "key": { "S": name } },
@@ -54,7 +55,7 @@ async fn queries_agree_that_a_leader_is_dead() {
     }
     let _live_leader = table.lead_without_command("f", "web-2");
 
-    // The queries run concurrently, because each query may wait for a lease.
+    // The queries run concurrently, because each query may wait for a whole lease duration.
     std::thread::scope(|scope| {
         for (name, _) in dead_elections {
             scope.spawn(|| assert_queries_find_leader_dead(&table, name));

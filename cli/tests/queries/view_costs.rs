@@ -23,8 +23,8 @@ struct Reads {
     watch: usize,
 }
 
-/// `run` asks its followers for several reads per heartbeat. `watch` obeys, so that it reports a crash as soon as the
-/// followers see the crash.
+/// A leader started by `run` tells its followers to poll several times per heartbeat. `watch` polls at that rate too,
+/// so that it reports a crash as soon as the followers see the crash.
 #[test]
 fn ui_and_top_read_once_per_heartbeat_and_watch_keeps_its_pace() {
     let aws = Aws::start();
@@ -72,8 +72,8 @@ fn ui_and_top_read_once_per_heartbeat_and_watch_keeps_its_pace() {
     assert_in_range("the reads of `watch`", after.watch - before.watch, one_per_heartbeat + 1..);
 }
 
-/// `list` can't tell whether a Java client is alive until it sees a heartbeat. It watches one such holder with reads,
-/// and many holders with further scans.
+/// `list` can't tell whether a Java client is alive until it sees a heartbeat. If there is one such holder, `list`
+/// polls its record. If there are many, `list` repeats the scan.
 #[tokio::test]
 async fn list_shows_its_table_on_a_terminal_before_doubts_are_settled() {
     const LEASE_MS: u64 = 600_000;
@@ -93,7 +93,7 @@ async fn list_shows_its_table_on_a_terminal_before_doubts_are_settled() {
         let unsettled_rows = first_output.lines().filter(|row| row.starts_with("lock-") && row.contains("checking"));
         assert_eq!(unsettled_rows.count(), holders, "{first_output}");
 
-        // After the heartbeats, `list` prints only the rows that were unsettled.
+        // After the heartbeats, `list` reprints only the rows that it had marked as "checking".
         send_heartbeats(2).await;
         let later_output = finish_on_terminal(list, &terminal).ok().stdout;
         assert_eq!(later_output.matches("held").count(), holders, "{later_output}");

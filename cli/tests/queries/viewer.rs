@@ -8,7 +8,7 @@ use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{self, Place, Running, wait_for};
 use dynamo_elector_rig::server::Server;
 
-/// The command line of a process for a [`Ui`].
+/// The arguments that make `ui` listen on the socket to which [`Ui`] connects.
 pub(crate) const UI: &str = "ui --listen unix:ui.sock";
 
 /// Starts processes that reach the table through a network of their own. A test can cut that network, and count the

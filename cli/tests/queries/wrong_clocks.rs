@@ -50,7 +50,7 @@ fn history_has_true_times_whatever_the_clocks_of_the_leaders() {
     assert_in_range("the seconds since the pause", Timestamp::now().duration_since(paused_at).as_secs().abs(), ..120);
 }
 
-/// Older releases wrote the times of their own clocks.
+/// Older versions of the program wrote timestamps from their local clocks, so a history's times can be out of order.
 #[tokio::test]
 async fn history_is_ordered_by_token_and_has_no_times_that_contradict_each_other() {
     let remote = Remote::start();
@@ -136,7 +136,7 @@ fn operator_with_a_wrong_clock_judges_by_the_time_of_the_store() {
     }
 }
 
-/// The record was deleted after the term with fencing token 7, so the next term has had fencing token 1.
+/// The record was deleted after the term with fencing token 7, so the fencing tokens have restarted at 1.
 #[tokio::test]
 async fn tokens_that_have_started_again_keep_the_order_of_their_times() {
     let table = Place::with_table();

@@ -106,8 +106,8 @@ fn two_builds_share_a_crontab() {
     }
 }
 
-/// Runs fail, are cancelled and are missed, and an edit moves a job's record, so that the optional fields are written
-/// too.
+/// The test makes the schedulers write the optional fields of the job records too: runs fail, are cancelled and are
+/// missed, and an edit of the crontab moves a job's record to a new name.
 #[test]
 fn each_build_goes_on_with_the_records_of_the_other() {
     let fleet = Fleet::new();
@@ -155,8 +155,9 @@ fn assert_reads_all_records(reader: &Place, earlier_runs: usize) {
     assert_eq!(jobs[1]["last_failure"], "exit code 3", "{list}");
 }
 
-/// The records have a run whose background processes still work, and a run whose background processes were stopped.
-/// They also have a pause that the scheduler has moved to an edited job, by guessing that the job is the same.
+/// One build takes over job records that the other build has written. The records contain a run whose background
+/// processes are still running, and a run whose background processes were stopped. They also contain a pause that the
+/// scheduler has carried over to an edited job, because it guessed that the job is the same.
 #[test]
 fn each_build_goes_on_with_background_work_and_guesses_of_the_other() {
     for writer in [Build::Current, Build::Released] {

@@ -45,15 +45,15 @@ enum End {
     Kill,
     /// The process is suspended until its lease has expired. Then it resumes beside its successor.
     Freeze,
-    /// An operator moves the work, with the program of the successor's build.
+    /// An operator moves the work to the successor, using the same binary as the successor.
     Request,
 }
 
-/// Each end comes twice in a row: in a rollout, and in a rollback.
+/// The tests end a process in each of these ways twice in a row: once in a rollout, and once in a rollback.
 const ENDS: [End; 4] = [End::Shutdown, End::Kill, End::Freeze, End::Request];
 pub(crate) const REPLACEMENTS: usize = 2 * ENDS.len();
 
-/// The work that the processes share. Its commands write journals, and sign each line with the variable `PROCESS`.
+/// The work that the processes share. Its commands write journals, and tag each line with the value of `$PROCESS`.
 pub(crate) trait Workload {
     /// The subcommand and the arguments of each process.
     fn arguments(&self) -> Vec<&str>;
@@ -63,7 +63,7 @@ pub(crate) trait Workload {
         vec!["journal".to_owned()]
     }
 
-    /// Waits until the new process takes part beside the old process.
+    /// Waits until the new process has joined the election or group in which the old process is working.
     fn wait_until_joined(&self, place: &Place, _old: &str, new: &str) {
         place.wait_for_line(&format!("{new}.log"), "waiting: ");
     }
@@ -90,7 +90,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// The folder has the script `worker`, which writes to the file `journal` until it is killed.
+    /// Creates the shared folder with the script `worker`, which writes to the file `journal` until it is killed.
     pub(crate) fn new() -> Self {
         let program = std::env::var_os("RELEASED_PROGRAM").and_then(|path| std::fs::canonicalize(path).ok());
         let program = program.expect("RELEASED_PROGRAM names no file: `.ci/released-program` prints one");
@@ -109,8 +109,8 @@ impl Fleet {
         }
     }
 
-    /// Lets processes of the two builds replace each other in each way. Checks that each process does all the work for
-    /// a while, and that no two processes overlap.
+    /// Makes processes of the two builds replace each other in each of the ways in [`ENDS`]. Checks that each process
+    /// does all the work for a while, and that no two processes overlap.
     pub(crate) fn roll_out_and_back(&self, workload: &impl Workload) {
         let journals = workload.journals();
         let mut old = self.start(workload, 0);

@@ -22,7 +22,7 @@ fn each_build_knows_the_keys_of_the_other() {
     assert_eq!(fleet.current.lines("runs"), ["v1", "v2", "v3", "v4"]);
 }
 
-/// `lock --once KEY -- false` succeeds only if it knows the key, and therefore skips the command.
+/// `lock --once KEY -- false` succeeds only if `KEY` is recorded as done, because `lock` then skips the command.
 #[test]
 fn keys_outlast_a_term_of_the_other_build() {
     let fleet = Fleet::new();
@@ -67,7 +67,8 @@ fn doctor_tells_free_locks_of_either_build_from_deserted_elections() {
     }
 }
 
-/// The lease lasts an hour, so the second sidecar can lead in time only by releasing the lease in the crash file.
+/// The lease lasts an hour, so the second sidecar can lead before the test times out only if it releases the lease that
+/// the killed sidecar has recorded in the crash file.
 #[test]
 fn each_build_releases_the_lease_in_the_crash_file_of_the_other() {
     let fleet = Fleet::new();
@@ -75,7 +76,8 @@ fn each_build_releases_the_lease_in_the_crash_file_of_the_other() {
 
     for (name, first_build) in [("rollout", Build::Released), ("rollback", Build::Current)] {
         let _case = case!(name);
-        // Each direction has its own file, because a second crash in the same file would delay the next claim.
+        // The rollout and the rollback use separate crash files, because a second crash recorded in the same file would
+        // delay the next claim of the lease.
         let file = memory.path().join(name);
         let options = ["--lease", "1h", "--name", name, "--drain", "100ms", "--crash-file", file.to_str().unwrap()];
 

@@ -11,8 +11,8 @@ const SHARDS: usize = 4;
 /// Members rebalance immediately, and serve checkpoints to their commands.
 const MEMBER_OPTIONS: [&str; 4] = ["--rebalance-delay", "0", "--http", "127.0.0.1:0"];
 
-/// A command that counts on from its checkpoint. It writes each number to the journal of its shard, and then saves the
-/// number as the checkpoint.
+/// A command that counts upwards from its checkpoint. It writes each number to the journal of its shard, and then saves
+/// the number as the checkpoint.
 const CONSUMER: &str = r#"
     checkpoint() { curl --fail --silent --noproxy '*' "$@" "$ELECTION_CHECKPOINT_URL"; }
     item=$(checkpoint) || exit
@@ -78,7 +78,7 @@ fn two_builds_share_a_group_of_shards() {
     }
 }
 
-/// The released member reads the notes about failures that the current member writes.
+/// A member that runs the last release must understand the shard failures that a member of the current build records.
 #[test]
 fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     let fleet = Fleet::new();
@@ -89,7 +89,7 @@ fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     };
     let has_worked = |shard: usize| !fleet.current.lines(&journal_of(shard)).is_empty();
 
-    // Both shards fail on the current member, so the released member takes more than its share.
+    // Both shards fail on the current build, so the member that runs the last release takes more than its share.
     let _broken = start(Build::Current, "broken", 2, "echo >> failures; exit 1");
     wait_until("a failure", || !fleet.current.lines("failures").is_empty());
     let mut healthy = start(Build::Released, "healthy", 2, CONSUMER);
@@ -111,8 +111,8 @@ fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     assert!(!first_line.ends_with(" next 1"), "shard 0 has lost its checkpoint: {first_line}");
 }
 
-/// The test kills each member that runs shard 0. Both builds must blame that shard, from the notes that either build
-/// writes, and the other shards must continue without an overlap.
+/// The test kills each member that runs shard 0. Both builds must identify that shard as the cause of the crashes,
+/// whichever build has recorded them. The other shards must continue without an overlap.
 #[test]
 fn two_builds_find_a_shard_that_kills() {
     const BUILDS: [Build; 3] = [Build::Current, Build::Released, Build::Current];
@@ -131,7 +131,8 @@ fn two_builds_find_a_shard_that_kills() {
     let is_blamed = || blames_shard_0(&fleet.current) && blames_shard_0(&fleet.released);
     let mut members = [0, 1, 2].map(start);
 
-    // On a busy machine a member may lose its lease and return, which withdraws the blame. Then the kills continue.
+    // On a busy machine a member may lose its lease and rejoin, after which `status` no longer blames shard 0. So the
+    // test keeps killing the shard's owners until both builds blame the shard.
     let mut seen_starts = 0;
     while !is_blamed() {
         assert!(seen_starts < MAX_STARTS, "shard 0 is not blamed after {seen_starts} starts");
