@@ -1,7 +1,7 @@
 //! A contended lock: how many turns each worker gets, how soon, and for how many requests (R13). A *turn* is one
 //! acquisition of the lock. Times that are plain numbers are in milliseconds.
 //!
-//! `CONTENTION=full` chooses sizes that take minutes.
+//! `CONTENTION=full` runs the tests with more workers, turns and keys, which takes minutes.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn is_full_size() -> bool {
 struct Crowd {
     clients: u64,
     workers: u32,
-    /// The turns of each worker if the lock is shared evenly.
+    /// How many turns each worker gets if the lock is shared evenly.
     even_share: u32,
 }
 
@@ -90,7 +90,7 @@ struct Visits {
     count: u64,
     /// For how long a looping worker holds the lock in each turn.
     hold: u64,
-    /// A fixed period for the visitor's reads, in place of the client's own pacing.
+    /// If set, the visitor polls the lock at this interval. Otherwise its client decides when to poll.
     read_period: Option<Duration>,
 }
 
@@ -105,7 +105,7 @@ impl Visits {
         let mut waits = Vec::new();
         let visits = async {
             for visit in 0..self.count {
-                // Each visit begins at another phase of the loop.
+                // The pause grows, so that each visit begins at a different point in the workers' loop.
                 sleep(2 * self.hold + 700 + 137 * visit).await;
 
                 let start = Instant::now();
@@ -217,7 +217,7 @@ async fn waiter_of_a_long_hold_pays_less_than_the_java_client() {
     assert_in_range("the reads in the next 100 heartbeats", later_reads, 250..=420);
 }
 
-/// A waiter reads more often at the start of its wait. These additional reads have one budget for the whole client.
+/// A waiter polls more often at the start of its wait. All waiters of a client share one budget for these extra reads.
 #[tokio::test(start_paused = true)]
 async fn many_waiting_keys_share_the_early_reads() {
     let clients = clients(1, ROUND_TRIP).await;

@@ -61,7 +61,8 @@ async fn leader_with_failing_renewals_stops_at_deadline() {
         let count_with = |placeholder| requests.matching(|call| call.body.contains(placeholder)).len();
         let claims = count_with(":heartbeat");
         assert_in_range("the claims after the recovery", claims, ..=1);
-        // After a denial, the old leader checks its permission with a claim that can't succeed and names no heartbeat.
+        // After a denial, the old leader probes its write permission with a claim that can't succeed. Unlike a real
+        // claim, that request has no `:heartbeat` placeholder.
         let permission_checks = count_with(":owner") - claims;
         let allowed_checks = if kind == ErrorKind::AccessDenied { 1 } else { 0 };
         assert_in_range("the checks of the permission", permission_checks, ..=allowed_checks);

@@ -21,7 +21,7 @@ struct Counts {
     writes: u64,
 }
 
-/// One network that all followers share. It counts the requests of each moment.
+/// One network that all followers share. It counts their requests by send time.
 struct SharedNetwork {
     faults: Faults,
     sent: Arc<Mutex<BTreeMap<Instant, Counts>>>,
@@ -34,7 +34,7 @@ impl SharedNetwork {
         network
     }
 
-    /// Makes every further request meet `fault`.
+    /// Injects `fault` into all later requests.
     fn inject(&self, fault: Fault) {
         let sent = Arc::clone(&self.sent);
         self.faults.set(move |call| {
@@ -56,7 +56,7 @@ impl SharedNetwork {
         total
     }
 
-    /// The most requests within any second that begins in this period.
+    /// Returns the most requests in any one-second window that begins within `length` milliseconds after `from`.
     fn busiest_second(&self, from: Instant, length: u64) -> u64 {
         let starts = (0..length / 50).map(|step| from + millis(step * 50));
         starts.map(|start| self.sent_during(start, 1_000).requests).max().unwrap_or(0)
@@ -113,7 +113,7 @@ impl Fleet {
 }
 
 /// The lease of a dead leader expires for all followers at nearly the same moment. One follower wins, and the others
-/// look for its heartbeats.
+/// send extra reads to learn when the new leader sends its heartbeats.
 #[tokio::test(start_paused = true)]
 async fn two_hundred_followers_claim_at_most_once_each() {
     fastrand::seed(1);
@@ -136,7 +136,8 @@ async fn two_hundred_followers_claim_at_most_once_each() {
     println!("{FOLLOWERS} followers, the leader dies: {writes} writes, at most {peak} requests in a second");
     // The winner's renewals are among the writes.
     assert_in_range("the writes of the failover", writes, ..=FOLLOWERS + 3);
-    // Each follower reads for the missing heartbeat, claims, and searches for the next leader's heartbeats.
+    // Each follower polls for the overdue heartbeat, sends a claim, and then polls to learn when the new leader sends
+    // its heartbeats.
     assert_in_range("the requests in the busiest second", peak, ..=5 * FOLLOWERS);
 
     let after = fleet.network.sent_during(elected_at + millis(10_000), 2_000);
@@ -168,9 +169,10 @@ async fn two_hundred_followers_recover_without_request_burst() {
     println!("{FOLLOWERS} followers in an outage: at most {outage_peak} requests in a second");
     println!("after the outage: {writes} writes, at most {recovery_peak} requests in a second");
     assert_in_range("the requests in the outage's busiest second", outage_peak, ..=250);
-    // Each follower repeats the requests that it had in flight, and searches for the next leader's heartbeats.
+    // Each follower retries the requests that it had in flight, and then polls to learn when the new leader sends its
+    // heartbeats.
     assert_in_range("the requests in the recovery's busiest second", recovery_peak, ..=5 * FOLLOWERS + 10);
-    // Few followers claim, because each reads first.
+    // Few followers send a claim, because each follower reads the record first.
     assert_in_range("the writes of the recovery", writes, ..=10);
 
     let after = fleet.network.sent_during(recovered_at + millis(10_000), 2_000);
@@ -195,7 +197,8 @@ async fn dns_failure_does_not_increase_request_rate() {
     let early = fleet.network.sent_during(failed_at + millis(10 * MINUTE), 20 * MINUTE).requests;
     let late = fleet.network.sent_during(Instant::now() - millis(20 * MINUTE), 20 * MINUTE).requests;
     println!("three followers without DNS: {early} requests in twenty minutes, and {late} three hours later");
-    // A follower sends one request in three quarters of a poll. It does not claim, because it can't read the record.
+    // A follower's requests are three quarters of a poll interval apart on average. The follower sends no claims,
+    // because it can't read the record.
     let per_follower = 20 * MINUTE / (POLL * 3 / 4);
     assert_in_range("the requests in twenty early minutes", early, ..=FOLLOWERS * per_follower + 10);
     assert_in_range("the requests in the last twenty minutes", late, ..=early + early / 10);
@@ -208,7 +211,8 @@ async fn dns_failure_does_not_increase_request_rate() {
     let recovered_at = Instant::now();
     sleep(10 * POLL).await;
 
-    // A follower reads once per poll, and up to eight more times to find the heartbeats.
+    // A follower reads once per poll interval, and up to eight more times to learn when the leader sends its
+    // heartbeats.
     let after = fleet.network.sent_during(recovered_at, 10 * POLL);
     assert_in_range("the requests in ten polls", after.requests, ..=FOLLOWERS * (10 + 8));
     assert_in_range("the writes in ten polls", after.writes, ..=FOLLOWERS * 2);

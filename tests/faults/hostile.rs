@@ -341,7 +341,7 @@ fn fifty_thousand_attributes() -> String {
     attributes.join(",")
 }
 
-/// A client to whose requests the store responds with an item that has these attributes.
+/// Returns a client whose store responds to every request with an item that has these attributes.
 async fn client_that_reads(attributes: &str) -> TestClient {
     let locks = lock_user().await;
     let body = format!(r#"{{"Item":{{{attributes}}}}}"#);
@@ -355,7 +355,8 @@ async fn records_with_absurd_values_are_never_claimed() {
     let nines = "9".repeat(400);
     let zeros = "0".repeat(40);
     let deep_list = list_fifty_deep();
-    // The stamp marks a record as written by this library, so that its fencing token and its heartbeat count.
+    // `stampedVersion` marks a record as written by this library, so that the client does not ignore its `fencingToken`
+    // and `heartbeatMillis`.
     let stamped = format!(r#"{OWNER},{VERSION},{LEASE},"stampedVersion":{{"S":"1:v"}}"#);
 
     for (description, attributes) in [

@@ -134,7 +134,7 @@ async fn late_heartbeats_do_not_disturb_next_holder() {
     assert_eq!(next.end_reason(), None);
 }
 
-/// Counts the requests in flight below the SDK, if each request takes [`InFlight::ROUND_TRIP`].
+/// Counts the HTTP requests in flight, assuming that each request takes [`InFlight::ROUND_TRIP`].
 #[derive(Default)]
 struct InFlight {
     send_times: VecDeque<Instant>,
@@ -142,7 +142,7 @@ struct InFlight {
 }
 
 impl InFlight {
-    /// Less than the timeout of an attempt, so that no request is repeated.
+    /// This round trip is shorter than the attempt timeout, so that the client retries no request.
     const ROUND_TRIP: u64 = 500;
 
     fn count_request(&mut self) {
@@ -226,8 +226,8 @@ async fn hanging_reads_do_not_delay_heartbeats() {
     }
 }
 
-/// After several failed writes, a holder reads the record to learn which write was applied (R3). This read uses a
-/// permit of the heartbeats (R11).
+/// After several failed writes, a holder reads the record to learn which write was applied (R3). This read takes one of
+/// the permits that are reserved for heartbeats (R11).
 #[tokio::test(start_paused = true)]
 async fn hanging_reads_do_not_delay_holders_read() {
     #[derive(Default, Clone, Copy)]
@@ -278,7 +278,7 @@ async fn heartbeat_is_not_sent_after_lease_expiry() {
     const LOCKS: usize = 1_200;
     struct Heartbeat {
         key: String,
-        /// The SDK may repeat the heartbeat later, within its timeout.
+        /// When the first attempt was sent. Retries do not count, because the SDK may retry until its own timeout.
         first_sent_at: Instant,
     }
 

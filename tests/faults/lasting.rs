@@ -8,8 +8,8 @@
 //! - One client's round trip is four times the others': that client gets at least a fifth of an even share.
 //! - 1 to 1,000 locks beside an election, with a steady delay up to the bound or steady loss: no lease is lost, a
 //!   heartbeat takes at most three requests, and sockets stay within their limit.
-//! - A delay beyond the bound, or more heartbeats than the table takes: the election is kept, and at least 80 % of the
-//!   locks that fit.
+//! - A delay beyond the bound, or more heartbeats than the table accepts: the client keeps its leadership, and at least
+//!   80 % of the locks for which there is capacity.
 //!
 //! To keep these runs short, the table accepts only 10 or 100 writes a second. The simulator mixes the same conditions
 //! with a partition's full 1,000 writes a second and up to 3,000 locks:

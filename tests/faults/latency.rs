@@ -113,7 +113,7 @@ impl Fleet {
     }
 }
 
-/// Checks that ten latencies up to `Timing::max_latency` end no leadership, and that 130 % of that limit is too much.
+/// Checks that a leader keeps its term at ten latencies up to `Timing::max_latency`, but not at 130 % of that limit.
 async fn assert_tolerated_latency(timing: Timing) {
     let limit = timing.max_latency();
 
@@ -206,8 +206,9 @@ async fn jitter_below_limit_does_not_end_leadership() {
     }
 }
 
-/// The store does not respond for the validity minus one heartbeat interval, less the shortest retry delay and two
-/// round trips. At whichever phase of the heartbeats this outage begins, the first heartbeat after it succeeds in time.
+/// The outage is just short enough to survive: it leaves time for the shortest retry delay and two round trips before
+/// the leader's deadline. Wherever in the heartbeat interval the outage begins, the first heartbeat after it must
+/// succeed in time.
 #[tokio::test(start_paused = true)]
 async fn outage_shorter_than_limit_does_not_end_leadership() {
     const PHASES: u32 = 20;
@@ -238,7 +239,8 @@ async fn outage_shorter_than_limit_does_not_end_leadership() {
     }
 }
 
-/// A leader without responses has two writes in flight. It retries each on further connections until its lease ends.
+/// A leader that gets no responses keeps two writes in flight. It retries both on other connections until its lease
+/// ends.
 #[tokio::test(start_paused = true)]
 async fn unanswered_writes_are_retried_two_at_a_time() {
     let timing = Timing::default();
@@ -270,7 +272,8 @@ enum Silence {
     BrownOut,
 }
 
-/// Returns when three candidates send their requests during a minute of `silence`, counted from its start.
+/// Runs three candidates through a minute of `silence`. Returns the send times of their requests, relative to the start
+/// of that minute.
 async fn send_times_during(silence: Silence, timing: Timing) -> Vec<Duration> {
     let fleet = Fleet::with_latency(3, timing, millis(10)).await;
     assert_eq!(fleet.watch(timing.lease(), timing.heartbeat() * 8).await, Leadership::Uninterrupted);
@@ -335,7 +338,7 @@ async fn silent_outages_cost_no_more_requests_than_errors() {
             assert_in_range("the peak rate in the first 20 s", early_rate, ..=published.first_20_seconds);
             let later_limit = match silence {
                 Silence::Outage => published.afterwards,
-                // A brown-out always has a leader, as the first seconds of an outage do.
+                // The limit for the start of an outage applies, because in both cases a leader still sends heartbeats.
                 Silence::BrownOut => published.first_20_seconds,
             };
             assert_in_range("the peak rate after 20 s", later_rate, ..=later_limit);

@@ -25,8 +25,8 @@ fn is_renewal(call: &Call) -> bool {
     is_update(call) && !is_release(call) && !call.body.contains(":owner")
 }
 
-/// Makes the replica's next renewal meet `fault`, and delivers all other requests. Returns a cell that gets the time at
-/// which the renewal is sent.
+/// Injects `fault` into the replica's next renewal, and delivers all other requests. The returned cell is set to the
+/// send time of that renewal.
 fn inject_into_next_renewal(replica: &Replica, fault: Fault) -> Arc<OnceLock<Instant>> {
     let sent_at = Arc::new(OnceLock::new());
     let shared_sent_at = Arc::clone(&sent_at);

@@ -15,16 +15,16 @@
 //!   first send.
 //! - A write is repeated, or arrives after a newer one: nothing changes.
 //! - A release has no response: the client repeats it until the lease is over.
-//! - A release meets a renewal in flight: the release's condition also accepts that renewal's version, so it need not
-//!   wait.
+//! - A release begins while a renewal is in flight: the release does not wait, because its condition also accepts the
+//!   renewal's version.
 //! - Slow responses or an outage, within bounds: the leader continues, and `at_risk()` completes.
 //! - Slow responses or an outage beyond those bounds, or a partition in either direction: the leader stops, and reports
 //!   `unavailable`.
 //! - A follower is cut off, or reads stale records: the leader is unaffected.
 //! - Writes are throttled or denied while reads succeed: the leader stops; claims slow down to one in ten polls.
 //! - A follower lacks the permission to write: it is unready, and names the permission.
-//! - A replica lacks the permissions for its schedule: it is unready, names key and policy, and leaves the election to
-//!   others.
+//! - A replica lacks the permissions for its schedule: it is unready, reports the denied key and the IAM policy that it
+//!   needs, and leaves the election to other replicas.
 //! - A renewal conflicts with a transaction: the leader repeats the renewal immediately.
 //! - A credentials provider fails, panics or hangs: the leader continues while its last credentials are valid.
 //! - Garbage, proxy pages or empty responses: no lease is won or extended.
@@ -46,14 +46,14 @@
 //!   until `restore_fence` or the next term.
 //! - The fence record is not writable: the candidate releases its claim within one validity.
 //! - The fence record is damaged: the leader continues; no other candidate can succeed it until a repair.
-//! - A deposed candidate seals late: the seal is refused.
+//! - A deposed candidate's write to the fence record (its *seal*) arrives late: the store refuses the write.
 //!
 //! # Process and clocks
 //!
 //! - The leader is killed, also during a handoff: a follower leads after the lease.
 //! - SIGSTOP or a suspend past the deadline: `is_valid()` is `false` at once on resume; the cancellation token fires
 //!   within 250 ms.
-//! - The clock stands still, or drifts beyond the limit: exclusion may fail; the fence holds.
+//! - The clock stops, or drifts beyond the limit: mutual exclusion may fail, but fencing still rejects stale writes.
 //! - The wall clock is wrong: the protocol is unaffected; DynamoDB may refuse signatures.
 //! - Work fails or panics: the leader releases, and campaigns again after a pause.
 //! - User code blocks or drops its runtime: the keeper continues.
@@ -62,7 +62,7 @@
 //! - The keeper fails: all its leases end without a release, and `is_live` is `false`.
 //! - Two processes have the same owner name: they exclude each other.
 //! - A handoff without another candidate: the leader yields for a lease at most, then leads again.
-//! - A handoff while heartbeats fail: the leader goes ahead, although it could not announce the handoff in the record.
+//! - A handoff while heartbeats fail: the leader still hands off, although it could not announce that in the record.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]

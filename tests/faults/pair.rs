@@ -42,13 +42,13 @@ impl Replica {
         configure: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
     ) -> Self {
         let locks = candidate().on(engine).seed(seed).with(configure).await;
-        // Leaders stop without a notice here. Announced ends have their own tests.
+        // These leaders do not announce a handoff before they stop. Announced handoffs have their own tests.
         let elector = Elector::builder(&locks, "e").handoff_notice(Duration::ZERO).build().unwrap();
         drop(elector.start(Idle).unwrap());
         Self { faults: locks.faults.clone(), locks, elector }
     }
 
-    /// Makes every further request of this replica meet `fault`.
+    /// Injects `fault` into all later requests of this replica.
     pub(super) fn inject(&self, fault: Fault) {
         self.faults.set(move |_| fault.clone());
     }
@@ -111,7 +111,7 @@ pub(super) struct Watched {
     pub(super) took_over_after: Option<Duration>,
 }
 
-/// A [`Watched`] in which both changes have happened.
+/// The result of a [`Pair::watch`] during which the first replica stopped leading and the second took over.
 #[derive(Debug)]
 pub(super) struct Failover {
     pub(super) stopped_after: Duration,
@@ -119,8 +119,8 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// Checks that the leader has stopped one validity after its last successful heartbeat, which it had sent up to one
-    /// heartbeat interval before the watch.
+    /// Checks that the leader stopped [`VALIDITY`] after its last successful heartbeat. That heartbeat was sent up to
+    /// one heartbeat interval before [`Pair::watch`] began.
     #[track_caller]
     pub(super) fn assert_stopped_at_deadline(&self) {
         let earliest = millis(VALIDITY - HEARTBEAT - SAMPLE_PERIOD);

@@ -10,8 +10,8 @@ use crate::checks::{Requests, assert_in_range, case, is_read, is_update};
 use crate::pair::{LEASE, POLL, Pair, VALIDITY};
 use crate::support::{cut, millis, sleep};
 
-/// The leader's heartbeats arrive, but no response does. The leader stops at its own deadline, however new its record
-/// is. Its release arrives as well, so the follower need not wait for the lease.
+/// The leader's heartbeats reach the store, but all responses are lost. The leader stops at its own deadline, although
+/// its record was renewed. Its release reaches the store too, so the follower need not wait for the lease to expire.
 #[tokio::test(start_paused = true)]
 async fn leader_without_responses_stops_at_its_deadline() {
     let pair = Pair::new().await;

@@ -37,7 +37,7 @@ fn liveness_bound(seed: u64) -> Duration {
         return bound;
     }
 
-    // A fence record adds a read, a seal, and the delay after a failed seal.
+    // With a fence record, a candidate also has to read and write that record, and backs off if the write fails.
     bound + timing.operation_timeout() * 2 + timing.poll() * 10
 }
 
@@ -125,7 +125,8 @@ impl<'a> Election<'a> {
             0..=3 => self.crash_and_restart(index).await,
             4..=9 => self.suspend_leader(),
             10..=21 => self.hand_off(),
-            // Without a fence record there is no guarantee after a stopped clock.
+            // Only runs with a fence record stop a clock, because the library guarantees nothing for that fault without
+            // one.
             22..=31 if stage == Stage::Everything && has_fence_record(self.world.seed) => {
                 self.replicas[index].stand_still(millis(self.rng.u64(500..20_000)));
             }
@@ -185,8 +186,8 @@ impl<'a> Election<'a> {
         }));
     }
 
-    /// Writes an invalid value into an attribute for instructions, as a manual edit of the record might. Candidates act
-    /// on the presence of such an attribute, whatever its value is.
+    /// Writes an invalid value into one of the attributes that store an operator's instructions, as a manual edit of
+    /// the record might. Candidates act on the presence of such an attribute, whatever its value is.
     async fn damage_instruction(&mut self) {
         let attributes = ["stepDownRequest", "nomination", "electionPause", "pauseCount"];
         let attribute = attributes[self.rng.usize(0..attributes.len())];
@@ -205,7 +206,8 @@ impl<'a> Election<'a> {
         self.world.invariants.journal.line("!", &format!("{attribute} is damaged"));
     }
 
-    /// Ends all faults and any pause. Checks that a replica leads within `bound`, and that a leader then stays (I6).
+    /// Ends all faults and resumes the election. Checks that a replica leads within `bound`, and that the leadership
+    /// then becomes stable (I6).
     async fn check_liveness(&mut self, bound: Duration) {
         let invariants = Arc::clone(&self.world.invariants);
         *self.stage.lock().unwrap() = Stage::Calm;
@@ -241,7 +243,7 @@ async fn workload(world: &mut World) -> Writes {
     let mut election = Election::new(world).await;
 
     election.run(Stage::Everything, seconds(4 * 60)).await;
-    // Delayed messages arrive, and denied requests are retried, before the liveness bound starts to count.
+    // These two stages let delayed messages arrive and denied requests be retried, before the liveness check begins.
     election.run(Stage::Prompt, seconds(60)).await;
     election.run(Stage::Transient, Timing::default().poll() * 10).await;
 

@@ -46,7 +46,7 @@ fn disturb(replica: &Replica, set_back_at: &mut Instant, mut rng: Rng) {
     }
 }
 
-/// What happens to a request, if this percentage of all requests meets a fault.
+/// Chooses the fault for one request, so that `percentage` percent of all requests get a fault.
 fn random_fault(percentage: u8, rng: &mut Rng) -> Fault {
     if rng.u8(..100) >= percentage {
         return Fault::Deliver;
@@ -95,7 +95,7 @@ async fn lead_repeatedly(replica: Replica, invariants: Arc<Invariants>, is_calm:
     }
 }
 
-/// Ends the term in a random way, in the background. Returns the leadership if that way does not consume it.
+/// Ends the term in the background, by a randomly chosen method. Returns `leadership` unless that method consumes it.
 fn end_term(elector: &Elector, leadership: Leadership, rng: &mut Rng) -> Option<Leadership> {
     match rng.u8(..6) {
         0 => drop(leadership),

@@ -171,7 +171,8 @@ async fn record_damaged_under_leader_is_reported_and_preserved() {
 #[tokio::test(start_paused = true)]
 async fn full_record_is_reported_and_left_unchanged() {
     const MAX_ITEM_BYTES: usize = 400 * 1024;
-    /// Enough for the forged attributes, but not for the attributes that a claim adds.
+    /// The space that the `ballast` attribute leaves in the item. The forged attributes fit into it, but the attributes
+    /// that a claim adds do not.
     const BYTES_BESIDE_BALLAST: usize = 135;
     let pair = pair_with_fence_record().await;
     let mut record = forged("1s");

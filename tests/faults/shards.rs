@@ -105,7 +105,8 @@ async fn assert_changes_meet_targets(count: u32) {
     assert_eq!(crash.moves, its_shards);
     assert_in_range("the time after a crash", crash.settled_after, ..=millis(14_000));
 
-    // Five of ten members crash. They have adjacent slots, so some die together with the members that watch them.
+    // Five of ten members crash. A member monitors the members in the next three slots, and these five have adjacent
+    // slots, so some crash together with all members that monitor them.
     members.extend(fleet.members::<1>(count).await);
     sleep(20_000).await;
     members.sort_by_key(|member| member.shards().status().slot);
@@ -281,7 +282,8 @@ async fn full_group_refuses_a_member_until_one_is_dead() {
     let acquire_slot = async |slot| slot_holder.acquire(format!("g#member#{slot}")).await.unwrap();
     let _slots = join_all((0..MAX_MEMBERS).map(acquire_slot)).await;
 
-    // An entry has the slot, its fencing token, the revision of the join, the weight, the limit and the state.
+    // A member's entry in the shard map lists its slot, its fencing token, the map revision at which it joined, its
+    // weight, its shard limit and its state.
     let members: Vec<_> =
         (0..MAX_MEMBERS).map(|slot| serde_json::json!([slot, 1, slot + 1, 1, null, "active"])).collect();
     let map = serde_json::json!({"format": 1, "revision": 200, "count": 2, "members": members, "owners": "aaex"});
@@ -289,7 +291,8 @@ async fn full_group_refuses_a_member_until_one_is_dead() {
     put(fleet.engine(), &record).await;
     let full_map = raw(fleet.engine(), "g#shards").await;
 
-    // The new member waits for the heartbeats of a few members, and then for the heartbeats of all members.
+    // The new member looks for a dead member to replace, first in a few slots and then in all slots. Each of the two
+    // rounds lasts until heartbeats show that the holders are alive.
     let new_member = fleet.start(|member| member.count(2)).await;
     sleep(9_000).await;
     assert_eq!(kind(new_member.leave().await), ErrorKind::Refused);
@@ -300,7 +303,7 @@ async fn full_group_refuses_a_member_until_one_is_dead() {
     assert_eq!(fleet.shares().await, [2]);
 }
 
-/// What happens to a request, if one in `one_in` requests meets a fault.
+/// Chooses the fault for one request. The probability of a fault is `1 / one_in`.
 fn random_fault(rng: &mut fastrand::Rng, one_in: u32) -> Fault {
     match rng.u32(..6 * one_in) {
         0 => Fault::LoseRequest,

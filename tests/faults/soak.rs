@@ -17,10 +17,10 @@ use crate::world::{Replica, World};
 const ELECTIONS: usize = 50;
 const REPLICAS: usize = 3;
 const RUN_SECONDS: u64 = 120;
-/// When a replica crashes.
+/// The times at which a replica crashes, in seconds since the start of the run.
 const CRASH_SECONDS: [u64; 4] = [20, 45, 70, 95];
 
-/// How often each transition was received, by the series that counts such transitions.
+/// How many transitions of each kind the test has received. The key is the name of the metric series for that kind.
 type TransitionCounts = Arc<Mutex<BTreeMap<String, f64>>>;
 
 /// A replica that campaigns in all elections.
@@ -58,7 +58,7 @@ impl Candidate {
     }
 }
 
-/// The series that counts this transition, if there is one.
+/// Returns the name of the metric series that counts this transition, if there is one.
 fn series_of(transition: &Transition) -> Option<String> {
     match transition {
         Transition::Elected { .. } => Some("leader_election_transitions_total{to=leader}".to_owned()),
@@ -123,7 +123,7 @@ async fn workload(world: &mut World) {
     world.check_role(&CANDIDATE);
 }
 
-/// The series of [`series_of`] that have counted something.
+/// Returns the nonzero counters in `metrics` whose names [`series_of`] can return.
 fn transition_counters(metrics: &BTreeMap<String, f64>) -> BTreeMap<String, f64> {
     let families = ["_transitions_total{to=leader}", "_terms_ended_total{", "_release_total{"];
     let mut counters = metrics.clone();

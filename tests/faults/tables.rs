@@ -12,7 +12,7 @@ async fn delete_table(engine: &Embedded) {
     engine.client().delete_table().table_name("locks").send().await.unwrap();
 }
 
-/// Creates the table as other tools do.
+/// Creates the table directly through the SDK, as a tool other than this library would.
 async fn create_table(engine: &Embedded, partition_key: &str) {
     let schema = KeySchemaElement::builder().attribute_name(partition_key).key_type(KeyType::Hash);
     let definition =
@@ -33,7 +33,8 @@ async fn assert_election_halts(pair: &Pair, kind: ErrorKind) {
     for (replica, requests) in pair.replicas().into_iter().zip(requests) {
         assert!(!replica.leads());
         replica.assert_unready_because(kind);
-        // A replica sends a claim, retries its release for a lease, and claims again: up to three requests per second.
+        // A replica sends a claim, tries for one lease duration to release that claim, and then claims again. This
+        // takes up to three requests per second.
         assert_in_range("the requests in ten minutes", requests.count(), 50..=1_800);
     }
     assert_in_range("the counted failures", pair.store_failures(kind).await, 51.0..);

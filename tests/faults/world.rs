@@ -1,7 +1,7 @@
 //! Replicas of elections on one table, whose networks, machines and processes fail.
 //!
-//! The world starts replicas, carries out faults, keeps a journal and checks the [invariants](Invariants). A workload
-//! decides what the leaders do and which faults happen: `random`, `random_ends` and `soak`.
+//! A [`World`] starts replicas, injects faults, keeps a journal and checks the [invariants](Invariants). A workload
+//! decides what the leaders do and which faults happen. The workloads are in `random`, `random_ends` and `soak`.
 //!
 //! `FAULT_SEEDS=n` runs this many seeds of a random workload. `FAULT_SEED=n` runs that seed and prints its journal.
 
@@ -22,7 +22,8 @@ pub(crate) use self::invariants::{Acts, Invariants};
 use crate::roles::Role;
 use crate::support::{Idle, cut, key_of, simulated, sleep};
 
-/// The time until work learns that a jump of the clock has ended its term. A keeper compares its clocks every 250 ms.
+/// How long a leader's work may take to learn that a clock jump has ended its term. The keeper checks for clock jumps
+/// every 250 ms.
 const CLOCK_CHECK: Duration = Duration::from_millis(300);
 
 pub(crate) struct World {
@@ -160,7 +161,7 @@ pub(crate) struct Replica {
     pub(crate) locks: LockClient,
     electors: Vec<Elector>,
     network: Faults,
-    /// Until when the replica's machine stands still.
+    /// When the replica's machine resumes after [`Replica::stand_still`].
     stopped_until: Arc<Mutex<Option<Instant>>>,
     invariants: Arc<Invariants>,
     fault_count: Arc<AtomicU64>,
@@ -210,7 +211,7 @@ impl Replica {
             }
             invariants.journal.call(&name, call, &fault);
 
-            // The key of a side record is the election's name with a suffix, such as `#terms`.
+            // The key is the election's name. Auxiliary records add a suffix to that name, such as `#terms`.
             let key = key_of(call);
             let election = key.split('#').next().unwrap_or_default();
             invariants.check_exclusion_in(election);
@@ -235,8 +236,8 @@ impl Replica {
         });
     }
 
-    /// Suspends a leader's machine. In the simulation only this client's clock advances, so for a follower the lease
-    /// would seem to end early.
+    /// Suspends the replica's machine. Use this only on a leader: the simulation advances only this client's clock, so
+    /// a follower would see the leader's lease expire early.
     pub(crate) fn suspend(&self, time: Duration) {
         self.note(&format!("is suspended for {time:?}"));
         self.invariants.excuse(&self.name, Excuse::Suspended, Instant::now() + CLOCK_CHECK);
@@ -265,8 +266,8 @@ impl Replica {
     }
 }
 
-/// Tests the check of mutual exclusion. The leader's clock stops without an excuse in the invariants, so the leader
-/// continues beside its successor.
+/// Tests that the invariants detect a split brain. The leader's clock stops, so the leader continues beside its
+/// successor. The test does not register an [`Excuse`] for that fault, so the overlap must be reported.
 #[test]
 #[should_panic(expected = "act in e at the same time")]
 fn two_leaders_are_found() {

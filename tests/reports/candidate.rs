@@ -30,7 +30,7 @@ enum Callback {
     Released,
 }
 
-/// What the callbacks of a candidate were told.
+/// The arguments with which the elector has called a candidate's callbacks.
 #[derive(Default)]
 struct CallbackLog {
     /// Each call with the fencing token of its term.
@@ -47,12 +47,13 @@ pub(crate) struct Candidate {
     work: LeaderWork,
     watcher: Watcher,
     callbacks: Arc<Mutex<CallbackLog>>,
-    /// Set if the candidate reported a pause at the last check, and its reads worked. The value is the number of the
-    /// operator's instructions at that check, which identifies the pause.
+    /// Identifies the pause that the candidate reported at the last check, by the value of `Truth::instructions` at
+    /// that time. It is `None` if the candidate reported no pause, or if its reads could fail.
     reported_pause: Option<u32>,
 }
 
-/// The leader's work. It fails when `failure` is notified, and otherwise returns `drain` after the end of the term.
+/// The leader's work. It fails when `failure` is notified. Otherwise it waits until the term is cancelled, sleeps for
+/// `drain`, and returns.
 async fn work(leadership: Leadership, failure: Arc<Notify>, drain: Duration) -> WorkResult {
     tokio::select! { biased;
         () = leadership.cancelled() => {}
@@ -67,7 +68,7 @@ impl Candidate {
     pub(crate) fn start(process: Process, leader_work: LeaderWork, rng: &mut Rng) -> Self {
         let failure = Arc::new(Notify::new());
         let callbacks = Arc::new(Mutex::new(CallbackLog::default()));
-        // The last of these drains outlasts the drain timeout.
+        // A drain of 60 s exceeds either drain timeout below.
         let drain = rng.choice([Duration::ZERO, millis(300), seconds(4), seconds(60)]).unwrap();
         let term_work = {
             let failure = Arc::clone(&failure);
@@ -219,7 +220,7 @@ impl Candidate {
             .when(can_read && self.reported_pause == Some(truth.instructions))
             .expect("operator_paused_ratio", ratio, 1.0);
 
-        // After nine seconds, no read from the time of the previous network can still fail.
+        // Nine seconds after a change of the network, all reads that were sent before the change have ended.
         let is_steady = can_read && truth.is_election_paused && self.process.has_had_network_for(seconds(9));
         self.reported_pause = if is_steady && ratio == 1.0 { Some(truth.instructions) } else { None };
     }

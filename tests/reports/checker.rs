@@ -13,7 +13,7 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
-    /// A watcher has been woken with every value that it can read now, including `is_leader()`.
+    /// What a watcher saw at its last wake-up equals the current status, including `is_leader()`.
     WatcherHasSeenStatus,
     /// No watcher is woken without a change, for example by a heartbeat.
     WatcherSleepsInCalm,
@@ -25,16 +25,17 @@ pub(crate) enum Property {
     CallbackKnowsLeader,
     /// `leader_elsewhere()` never names the address of the process itself.
     NoRedirectToItself,
-    /// The gauges of a process's own term, pause and shards agree with its status.
+    /// A process's gauges for its own term, pause and shards agree with its status.
     GaugesMatchStatus,
-    /// A process that can't read an operator's pause reports no pause.
+    /// A process that can't read an operator's pause from the table does not report that pause.
     UnconfirmedPauseIsNotReported,
-    /// A process that can read the table reports the pause that the table has.
+    /// A process that can read the table reports a pause exactly if the table records one.
     ReadablePauseIsReported,
     /// A pause that a process has reported stays reported while the process can read the pause, even if its writes
     /// fail.
     PauseDoesNotFlicker,
-    /// A follower whose reads fail has an error, and a candidate is then not ready.
+    /// A follower whose reads fail reports an error. If that follower is a candidate, it also reports that it is not
+    /// ready.
     FailingReadsAreReported,
     /// A candidate whose write was denied has an error and is not ready, for as long as its writes are denied.
     DeniedWritesAreReported,
@@ -75,12 +76,12 @@ struct CheckedValue {
     what: &'static str,
 }
 
-/// Collects the story and the violations of one seed.
+/// Collects the log of events (the story) and the violations for one seed.
 pub(crate) struct Checker {
     began: Instant,
     /// What has happened, and the first violation of each property.
     story: Vec<String>,
-    /// Since when each value that is wrong now has been wrong.
+    /// For each value that is currently wrong, the time at which it became wrong.
     violated_since: BTreeMap<CheckedValue, Instant>,
     /// The properties that were violated for longer than their tolerance.
     failed: BTreeSet<Property>,

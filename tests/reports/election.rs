@@ -34,7 +34,7 @@ pub(crate) struct Election {
 
 impl Election {
     pub(crate) async fn new(seed: u64, recorder: GaugeRecorder, work: LeaderWork) -> Self {
-        // The story uses `seed` itself, so the inverted seed gives independent random numbers.
+        // `story::run` seeds its generator with `seed`, so this generator uses `!seed` to get independent numbers.
         let mut rng = Rng::with_seed(!seed);
         let engine = table().await;
         let operator = Process::start(&engine, &recorder, "operator", |settings| settings).await.locks;
@@ -152,7 +152,7 @@ impl Election {
         format!("{old_name} is shut down, and {new_name} starts")
     }
 
-    /// The holder in the record, if that process still leads.
+    /// Reads the election's record, and returns its holder if that process still leads.
     async fn read_leader(&self) -> Option<Leader> {
         let record = self.operator.get(ELECTION).await.unwrap().filter(|record| !record.is_released())?;
         let address = String::from_utf8(record.data().unwrap().to_vec()).unwrap();

@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use crate::support::{key_of, slow};
 
-/// Which requests meet a fault.
+/// Which requests a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Requests {
     All,
@@ -83,7 +83,7 @@ impl Network {
     }
 }
 
-/// The key of a side record has a suffix, such as `#terms`.
+/// Whether the request is for a record other than the election's own. Such keys have a suffix, such as `#terms`.
 pub(crate) fn is_for_side_record(call: &Call) -> bool {
     key_of(call).contains('#')
 }

@@ -22,7 +22,7 @@ pub(crate) struct Process {
     network_since: Instant,
     faults: Faults,
     seed: u64,
-    /// Whether the present network has denied a write of the election's record.
+    /// Whether a write of the election's record was denied since the last call of `set_network`.
     was_write_denied: Arc<AtomicBool>,
 }
 
@@ -35,7 +35,8 @@ impl Process {
         role: &str,
         settings: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
     ) -> Self {
-        // The count below must include all earlier clients, which reach the recorder with a short delay.
+        // A client registers its gauges after a short delay. Wait, so that `process_count` includes all earlier
+        // clients.
         sleep(1).await;
         let number = recorder.process_count();
         let seed = number as u64;

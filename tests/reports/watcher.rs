@@ -1,4 +1,5 @@
-//! User code that follows an election only by being woken: by a status watch, and by a stream of transitions.
+//! Models user code that never polls, and learns about an election only from a status watch and a stream of
+//! transitions.
 
 use std::sync::{Arc, Mutex};
 
@@ -51,7 +52,7 @@ pub(crate) enum TermPhase {
     Demoted(EndReason),
 }
 
-/// The state that follows from the transitions alone.
+/// The state of an elector or observer, reconstructed only from its transitions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Replay {
     pub(crate) phase: TermPhase,

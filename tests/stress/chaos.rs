@@ -115,8 +115,8 @@ fn frozen_leader_notices_loss_at_first_check() {
     assert_in_range("the accepted fenced writes", verdict.fenced.accepted, 1..);
 }
 
-/// An owner name identifies no process. While the leader is frozen, a successor starts with the same owner name. Then
-/// both processes campaign.
+/// Two processes with the same owner name must still exclude each other. While the leader is frozen, a successor starts
+/// with the leader's owner name. Then both processes campaign.
 #[test]
 fn woken_leader_yields_to_successor_with_same_name() {
     let lease = Timing::aggressive().lease();
@@ -129,7 +129,7 @@ fn woken_leader_yields_to_successor_with_same_name() {
     assert_in_range("the accepted fenced writes", verdict.fenced.accepted, 1..);
 }
 
-/// I1, with real processes and four fixed faults.
+/// Checks mutual exclusion (I1) between real processes, under a fixed sequence of four faults.
 #[test]
 fn killed_stopped_or_disconnected_leaders_never_overlap() {
     let timing = Timing::aggressive();

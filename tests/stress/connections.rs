@@ -124,7 +124,7 @@ fn dead_idle_connections_do_not_end_leadership() {
     runtime.block_on(join_all(cases));
 }
 
-/// The cases share `one_burst_at_a_time`, because the test is not about an overloaded server.
+/// The mutex `one_burst_at_a_time` serialises the request bursts of all cases, so that they do not overload the server.
 async fn lead_with_dead_connections(port: Server, profile: Profile, connections: u32, one_burst_at_a_time: &Mutex<()>) {
     let Profile { name, timing } = profile;
     let case = format!("{name}, {connections} idle connections");

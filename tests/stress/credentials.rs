@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{reserve_machine, subprocess, successful_output};
 
-/// The access key of the first load in [`Mode::Revoked`]. The store refuses this key after the revocation.
+/// The first access key that a source returns in [`Mode::Revoked`]. The store refuses this key after the revocation.
 const REVOKED_KEY: &str = "REVOKED0";
 /// How long the creation of the table may take, and then how long the election may take.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +51,7 @@ enum Mode {
     Hang,
     /// Credentials are valid for three seconds.
     Expire,
-    /// The first credentials are revoked after three seconds.
+    /// The first credentials are revoked about three seconds into the test.
     Revoked,
 }
 
@@ -73,7 +73,7 @@ impl Settings {
     }
 }
 
-/// One server that plays DynamoDB, the credentials endpoint of a container, and the metadata service of an instance.
+/// One server that mocks DynamoDB, the ECS credentials endpoint and the EC2 instance metadata service.
 #[derive(Clone)]
 struct MockAws {
     server: Arc<Server>,
@@ -115,7 +115,8 @@ impl MockAws {
 impl MockState {
     async fn respond(self: Arc<Self>, request: Request) -> Response {
         if self.mode == Mode::Slow && request.path != "/" {
-            // The SDK allows the metadata service one second for each of three steps.
+            // The delay stays below the SDK's timeout of one second for each of its three requests to the metadata
+            // service.
             sleep(Duration::from_millis(700)).await;
         }
 
@@ -247,7 +248,7 @@ async fn lead_in_subprocess(provider: EnvironmentProvider, mock: MockAws, settin
         .env("AWS_SECRET_ACCESS_KEY", "secret")
         .stdin(Stdio::null());
     match provider {
-        // An inherited `true` would also disable a provider that asks only the mock.
+        // If the child inherited the value `true`, the SDK would disable the provider, although it only calls the mock.
         EnvironmentProvider::MetadataService => command.env("AWS_EC2_METADATA_DISABLED", "false"),
         EnvironmentProvider::Container => {
             command.env("AWS_CONTAINER_CREDENTIALS_FULL_URI", format!("{url}/credentials"))
@@ -275,7 +276,7 @@ fn subprocess_entry_point() {
     let Ok(provider) = std::env::var(PROVIDER_VARIABLE) else { return };
     let url = std::env::var(URL_VARIABLE).unwrap();
     let lead_for = Duration::from_millis(std::env::var(LEAD_MILLIS_VARIABLE).unwrap().parse().unwrap());
-    // The parent process has the mock, and so revokes the credentials.
+    // The mock runs in the parent process, so the parent revokes the credentials.
     let revoke = || {};
 
     let elected_after = Runtime::new().unwrap().block_on(async {
@@ -343,7 +344,8 @@ fn faulty_credential_chains_end_no_term() {
         Ok(minutes) => {
             Settings { lead_for: Duration::from_mins(minutes.parse().unwrap()), lifetime: Duration::from_secs(150) }
         }
-        // The client reloads credentials of 12 s after 6 to 8 s. They then outlast a load that hangs.
+        // Credentials that are valid for 12 s are refreshed after 6 to 8 s, which leaves enough time if one refresh
+        // hangs.
         Err(_) => Settings { lead_for: Duration::from_secs(8), lifetime: Duration::from_secs(12) },
     };
     let folder = tempfile::tempdir().unwrap();

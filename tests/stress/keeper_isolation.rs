@@ -133,8 +133,8 @@ fn hold_in_panicking_predicate(elector: &Elector, time: Duration) {
     assert_ne!(watch.latest().role, Role::Leader, "the watch must still show changes");
 }
 
-/// With a tokio watch channel, each way to hold a status would block the keeper. The keeper would then send no
-/// heartbeats, and would not cancel the work at the deadline.
+/// If the status were borrowed from a tokio watch channel, each of [`WAYS_TO_HOLD_STATUS`] would block the keeper. The
+/// keeper would then send no heartbeats, and would not cancel the work at the deadline.
 #[test]
 fn held_status_does_not_delay_heartbeats_or_cancellation() {
     let _machine = reserve_machine();
@@ -283,8 +283,8 @@ fn resident_megabytes() -> u64 {
 }
 
 const LOSSES: usize = 150;
-/// The keeper of a debug build can't renew all leases concurrently. Its requests would time out, and the test would
-/// take minutes.
+/// How many elections run at a time. In a debug build the keeper can't renew all [`LOSSES`] leases concurrently: its
+/// requests would time out, and the test would take minutes.
 const CONCURRENT_LOSSES: usize = 15;
 
 /// What the work of a term reads immediately after its cancellation.

@@ -1,7 +1,7 @@
-//! A table of faults of a leader's connections, on real sockets with TLS.
+//! A test matrix of faults in a leader's connections, on real sockets with TLS. A [`Cell`] is one case of the matrix.
 //!
-//! One property covers every cell. If a connection that works is open or can be opened, the term goes on. Otherwise the
-//! term ends in time, and a leader follows the repair.
+//! Every case checks the same property. If a working connection is open or can be opened, the term continues. Otherwise
+//! the term ends in time, and the candidate is elected again once new connections work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ enum OpenConnections {
     OnlyOneGivesChanceErrors,
     /// The only connection gives errors for a little more than a heartbeat period, and then works again.
     OnlyOneFailsBriefly,
-    /// A heartbeat on the only connection is so slow that its resend waits for that connection.
+    /// A heartbeat on the only connection is so slow that the client retries it while that connection is still busy.
     OnlyOneIsSlow,
     /// The caller gives up a slow read on the only connection.
     OnlyOneHasDroppedRead,
@@ -74,7 +74,7 @@ enum Outcome {
 }
 
 impl OpenConnections {
-    /// The faults that the table combines with each kind of traffic and of failing connects.
+    /// The faults that are tested with each kind of traffic, and with new connections that work, are refused or hang.
     const IN_ALL_COMBINATIONS: [Self; 14] = [
         Self::AllAreDead,
         Self::AllAreReset,
@@ -108,7 +108,7 @@ impl OpenConnections {
 }
 
 impl NewConnections {
-    /// What the network does with a connect. A connection that gives errors is established like any other.
+    /// How the server treats an attempt to connect. A connection that returns errors is established like any other.
     fn on_the_network(self) -> server::NewConnections {
         match self {
             Self::Work | Self::GiveErrors => server::NewConnections::Work,
@@ -140,20 +140,22 @@ const SLOW_HEARTBEAT: Delay = Delay { operation: "UpdateItem", ..SLOW_READ };
 /// A connection carries one request at a time, so it is dead if that request never gets a response.
 const LOST_HEARTBEAT: Delay = Delay { operation: "UpdateItem", time: Duration::MAX };
 
-/// The faults that hit single requests or connections. They are counted, so that each run meets the same ones.
+/// The faults that hit single requests or connections. Counters choose the targets instead of random numbers, so that
+/// each run has the same faults.
 #[derive(Default)]
 struct Script {
     pending_delays: Vec<Delay>,
-    /// The connections that have carried a request, by the time of their opening.
+    /// The connections that have carried a request. A connection is identified by the time at which it was opened.
     used_connections: BTreeSet<u64>,
-    /// Connections that were opened before this time of [`now`] count as open, and the others as new.
+    /// When the fault began, as returned by [`now`]. Older connections count as open, and the others as new.
     fault_began: u64,
     /// How many further open connections begin to give errors at their next request.
     pending_failures: usize,
-    /// The open connections that give errors, by the time of their opening.
+    /// The open connections that return errors, each identified by the time at which it was opened.
     failing_connections: BTreeSet<u64>,
     new_connections_fail: bool,
-    /// The number of requests for each operation. `None` if there are no chance errors.
+    /// Counts the requests of each operation, so that every n-th request can fail. `None` disables these sporadic
+    /// errors.
     requests_by_operation: Option<BTreeMap<String, usize>>,
 }
 
@@ -201,7 +203,7 @@ struct Leader {
 impl Leader {
     async fn start() -> (Self, Leadership) {
         let script = Arc::default();
-        // Without a round trip, a burst of reads would not keep a connection busy.
+        // Without simulated latency, a burst of reads would not keep a connection busy.
         let distance = Distance { round_trip: Duration::from_millis(60), delays_handshakes: true };
         let server = scripted_server(Arc::clone(&script)).open_port(distance);
 
@@ -238,11 +240,11 @@ impl Leader {
         pauses.for_each_concurrent(None, |()| self.read_at_once(10)).await;
     }
 
-    /// Begins the faults of one case of the table. Returns the faults of the network that last until the repair.
+    /// Injects the faults of `cell`. Returns the network faults that are still in effect afterwards.
     async fn begin_faults(&self, cell: Cell) -> Faults {
         let mut faults = Faults { new_connections: cell.new.on_the_network(), ..Faults::default() };
         self.server.set_faults(faults);
-        // A connection that is being accepted just now must count as an open one.
+        // Wait until the server has accepted any pending connection, so that it counts as opened before the fault.
         sleep(Duration::from_millis(100)).await;
 
         let new_connections_fail = cell.new == NewConnections::GiveErrors;
@@ -379,7 +381,7 @@ async fn term_goes_on_over_open_connections_while_new_ones_fail() {
 async fn term_goes_on_exactly_if_a_connection_works() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-    // Both ends of all connections are in this process.
+    // The test needs many file descriptors, because both ends of all connections are in this process.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
 
@@ -392,7 +394,8 @@ async fn term_goes_on_exactly_if_a_connection_works() {
         }
     }
 
-    // The other combinations of these faults are near or beyond the limits that docs/internals/pacing.md states.
+    // The remaining faults are tested only in some combinations, because the others are near or beyond the limits in
+    // `docs/internals/pacing.md`.
     cells.push(Cell { open: OpenConnections::OneGivesErrors, new: NewConnections::GiveErrors, traffic: Traffic::None });
     for new in [NewConnections::Work, NewConnections::AreRefused, NewConnections::Hang] {
         cells.push(Cell { open: OpenConnections::OnlyOneGivesChanceErrors, new, traffic: Traffic::None });

@@ -1,4 +1,5 @@
-//! A connection that gets only errors is replaced, whatever the SDK's behaviour version is. Throttling replaces none.
+//! The client replaces a connection that returns only errors, with any `BehaviorVersion` of the SDK. It does not
+//! replace a connection because of throttling.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use dynamo_elector_rig::sdk::{config, permanent};
 use dynamo_elector_rig::server::{Errors, Faults, Server};
 use futures::future::join_all;
 
-/// Before and after the SDK changed its default from replacing failed connections to reusing them.
+/// Returns an SDK behaviour version that replaces failed connections by default, and a newer one that reuses them.
 #[allow(deprecated, reason = "users may still choose an older version")]
 fn behaviour_versions() -> [BehaviorVersion; 2] {
     [BehaviorVersion::v2025_08_07(), BehaviorVersion::latest()]

@@ -95,7 +95,7 @@ fn endless(head: &str, piece: &str, pause: Duration) -> BoxStream<'static, Vec<u
     finite(head).chain(pieces).boxed()
 }
 
-/// Raises `most_bytes` to the number of bytes that the server has taken from `pieces`.
+/// Counts the bytes that the server takes from `pieces`, and keeps the highest count of any response in `most_bytes`.
 fn counted(pieces: impl Stream<Item = Vec<u8>>, most_bytes: Arc<AtomicU64>) -> impl Stream<Item = Vec<u8>> {
     let mut sent = 0;
     pieces.inspect(move |piece| {

@@ -225,7 +225,8 @@ fn folder_is_no_database_file() {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
 
-/// Another file with the same name would have its own leaders, so the old engine must notice that its file is gone.
+/// A new database file at the same path would elect its own leaders, so the old engine must notice that its file is
+/// gone.
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_or_replaced_database_file_is_detected() {

@@ -179,8 +179,8 @@ impl<S: tracing::Subscriber> Layer<S> for BlockingLayer {
     }
 }
 
-/// The keeper does not wait for a blocking subscriber. The leadership continues, and the health reports that nothing is
-/// recorded.
+/// The keeper does not wait for a tracing subscriber that blocks. The term continues, and `health()` reports that no
+/// telemetry is being recorded.
 #[tokio::test]
 async fn blocking_subscriber_is_reported_only_in_health() {
     let is_blocking = Arc::new(AtomicBool::new(true));

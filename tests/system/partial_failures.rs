@@ -1,4 +1,4 @@
-//! A fault that hits only some connections, or lasts only a moment, does not cost the client those that work.
+//! A client keeps its working connections if a fault hits only some connections, or lasts only a moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Without a round trip, concurrent requests would not keep their connections busy.
+/// Without simulated latency, concurrent requests would not keep their connections busy.
 const DISTANCE: Distance = Distance { round_trip: Duration::from_millis(60), delays_handshakes: true };
 
 /// Answers a request with the status 500 if `fails` says so.
@@ -50,7 +50,8 @@ async fn few_reads_fail_while_one_of_two_servers_gives_errors() {
     const MAX_CONCURRENT_BURSTS: usize = 8;
     let _descriptors = crate::reserve_descriptors(160).await;
 
-    // A load balancer gives new connections to the two servers in turn. The first connection goes to the sound server.
+    // This handler models a load balancer that assigns new connections alternately to a healthy and a failing server,
+    // beginning with the healthy one.
     let leads_to_bad_server = Mutex::new(BTreeMap::new());
     let server = failing_server(move |request| {
         let mut leads_to_bad_server = leads_to_bad_server.lock();
@@ -91,7 +92,8 @@ async fn one_error_costs_no_lock_if_new_connections_fail_right_after_the_trial()
     }
 
     next_request_fails.store(true, Ordering::Relaxed);
-    // A client that makes no trial must keep its locks too.
+    // After an error, the client tries a request on a new connection (a *trial*). A timeout is ignored here, because a
+    // client that makes no trial must keep its locks too.
     _ = timeout(Timing::default().heartbeat(), trial_arrived.notified()).await;
     server.set_faults(Faults { new_connections: NewConnections::AreRefused, ..Faults::default() });
     sleep(Timing::default().lease() + Timing::default().heartbeat()).await;
@@ -100,7 +102,8 @@ async fn one_error_costs_no_lock_if_new_connections_fail_right_after_the_trial()
     assert_eq!(lost_locks, 0, "of {LOCKS} locks");
 }
 
-/// Fails one request once `next_request_fails` is set, and then reports a request on a connection that was opened later.
+/// Returns a predicate that fails one request when `next_request_fails` is set. The predicate notifies `trial_arrived`
+/// when a request arrives on a connection that was opened after that failure.
 fn fail_once(next_request_fails: Arc<AtomicBool>, trial_arrived: Arc<Notify>) -> impl Fn(&Request) -> bool {
     let failed_at = Mutex::new(u64::MAX);
 
@@ -132,7 +135,7 @@ async fn term_goes_on_after_a_short_hang_of_a_proxy_with_http2() {
         let leadership = elector.campaign().await.unwrap();
         sleep(beginning).await;
 
-        // The proxy completes handshakes, but the connections from before the end of its hang stay silent for good.
+        // The proxy completes handshakes, but never responds on a connection that was opened before `hang_ends`.
         let hang_ends = now() + u64::try_from(HANG.as_nanos()).unwrap();
         server.set_faults(Faults { dead_before: hang_ends, ..Faults::default() });
         sleep(timing.lease()).await;

@@ -21,7 +21,7 @@ enum End {
 
 const ENDS: [End; 3] = [End::AtDeadline, End::AtFirstMiss, End::DuringDrain];
 
-/// A process that prints when its watch tells it to begin and to stop.
+/// A child process that prints the times at which its status watch reports the start and the end of its leadership.
 struct Worker {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
@@ -74,7 +74,7 @@ async fn worker_subprocess() {
 
     let work = async {
         receiver.wait_for(|status| status.is_leader()).await.unwrap();
-        // The view keeps the drain from ending.
+        // The drain does not end while this view of the leadership is held.
         let view = if end == End::DuringDrain { elector.leadership() } else { None };
         if let Some(view) = &view {
             let elector = elector.clone();

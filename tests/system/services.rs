@@ -150,7 +150,7 @@ fn guarded_work_makes_no_step_after_its_process_was_stopped() {
     }
     std::thread::sleep(Timing::aggressive().lease());
 
-    // All processes end before the first check, so that a failure leaves no frozen process behind.
+    // All processes exit before the first assertion, so that a failure leaves no frozen process behind.
     let mut exits = Vec::new();
     for process in processes {
         process.signal(Signal::CONT);
@@ -160,7 +160,8 @@ fn guarded_work_makes_no_step_after_its_process_was_stopped() {
     for (status, output) in exits {
         assert!(status.success(), "the process ended with {status}: {output}");
         assert_contains(&output, "both guards have failed");
-        // SIGSTOP may have come between a guard's check and its step.
+        // One such step is allowed, because SIGSTOP may arrive after a guard has checked the lease but before it polls
+        // the work.
         assert!(output.matches("a step without the lease").count() <= 1, "{output}");
     }
 }

@@ -1,4 +1,5 @@
-//! Shutdowns that race with an election on another thread. Simulated time has only one thread.
+//! Shutdowns that race with an election on another thread. These races need real time, because a test in simulated time
+//! has only one thread.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use tokio::time::{sleep, timeout};
 /// A shutdown that takes longer than this counts as hanging.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The response to the claim and the shutdown arrive at the same time. Neither may wait for the other forever, and the
-/// process must not continue to lead.
+/// The shutdown begins as soon as the leadership is reported, so it races with the start of the term. The two must not
+/// deadlock, and the process must not continue to lead.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_racing_an_election_ends_it() {
     race_shutdown_and_election(100).await;

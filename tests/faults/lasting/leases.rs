@@ -16,9 +16,9 @@ use crate::pair::{HEARTBEAT, LEASE, VALIDITY};
 use crate::support::{cut, key_of, millis, simulated, sleep, within};
 
 // The next three limits are those of `docs/guarantees.md`.
-/// The sockets for the first attempts at the heartbeats of locks.
+/// How many sockets a client may use for the heartbeats of locks, not counting retries.
 const LOCK_SOCKETS: u64 = 512;
-/// The sockets for all attempts at heartbeats.
+/// How many sockets a client may use for all heartbeats, including retries.
 const LEASE_SOCKETS: usize = 800;
 /// Up to this number of leases, each lease can have two writes in flight.
 const MAX_LEASES_WITH_TWO_WRITES: u64 = 384;
@@ -81,7 +81,7 @@ impl Holder {
         assert_eq!(self.valid_locks(), self.locks.len() as u64, "all locks must still be valid");
     }
 
-    /// Checks that the election is kept, and at least 80 % of the locks for which there is capacity.
+    /// Checks that the client still leads, and still holds at least 80 % of the locks for which there is capacity.
     #[track_caller]
     fn assert_keeps_election_and_most_of(&self, locks_that_fit: u64) {
         println!("{} of {} locks kept, where {locks_that_fit} fit", self.valid_locks(), self.locks.len());
@@ -99,8 +99,8 @@ impl Holder {
         requests as f64 / (heartbeats * locks_and_election) as f64
     }
 
-    /// Ends the fault. Checks that a lease later each heartbeat is one request again, and that no valid lock is at
-    /// risk. Also checks that the sockets have stayed within their limit throughout the test.
+    /// Ends the fault and waits for one lease duration. Then checks that each heartbeat takes one request again, and
+    /// that no valid lock is at risk. Also checks that the sockets have stayed within their limit throughout the test.
     async fn assert_recovers(&self) {
         self.set_round_trip(HEALTHY_ROUND_TRIP);
         let valid_locks = self.valid_locks();
@@ -132,7 +132,8 @@ fn assert_locks_survive_round_trip(locks: u64, round_trip: u64) {
     });
 }
 
-/// A round trip just below the stated bound for these locks and the election. Timers and the engine take the rest.
+/// Returns a round trip just below [`stated_bound`] for this many locks and one election. The margin allows for delays
+/// in timers and the engine.
 fn nearly_stated_bound(locks: u64) -> u64 {
     stated_bound(locks + 1) - 30
 }
@@ -163,7 +164,8 @@ fn beyond_the_bound_the_election_is_kept_and_as_many_locks_as_fit() {
             holder.set_round_trip(round_trip);
             sleep(30_000).await;
 
-            // A lease must send a heartbeat once in `VALIDITY - round_trip`, which occupies a socket for `round_trip`.
+            // Each lock needs a heartbeat every `VALIDITY - round_trip`, and each heartbeat occupies a socket for
+            // `round_trip`.
             let sockets_per_lock = round_trip.div_ceil(VALIDITY - round_trip);
             holder.assert_keeps_election_and_most_of(LOCK_SOCKETS / sockets_per_lock);
             holder.assert_recovers().await;
@@ -171,7 +173,7 @@ fn beyond_the_bound_the_election_is_kept_and_as_many_locks_as_fit() {
     }
 }
 
-/// The seeds let the outage begin at 20 phases of the heartbeats.
+/// Each of the 20 seeds starts the outage at a different point in the heartbeat interval.
 #[test]
 fn slow_store_that_falls_silent_costs_no_lease() {
     #[derive(Debug)]

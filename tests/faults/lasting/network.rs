@@ -1,4 +1,4 @@
-//! A client whose network has a steady delay, loses a share of its messages, and leads to a partition that throttles.
+//! A client whose network has constant latency and loses some messages, and whose DynamoDB partition throttles writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -145,7 +145,8 @@ impl Client {
         self.sockets.peak.load(Ordering::Relaxed)
     }
 
-    /// How many requests the client has sent. The log keeps only the latest requests, so its length would be too small.
+    /// How many requests the client has sent. `calls()` keeps only the latest requests, so its length would be too
+    /// small.
     pub(super) fn requests(&self) -> u64 {
         self.faults.calls().last().map_or(0, |(call, _)| call.number + 1)
     }

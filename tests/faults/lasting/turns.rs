@@ -24,13 +24,14 @@ const MIN_SHARE: f64 = 0.8;
 /// How a caller gives up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GiveUp {
-    /// The caller passes its patience to `wait_up_to`.
+    /// The caller passes [`PATIENCE`] to `wait_up_to`.
     WaitUpTo,
-    /// The caller drops its future at the end of its patience.
+    /// The caller drops its `acquire` future after [`PATIENCE`].
     Drop,
-    /// The caller drops its future at a random time, between a quarter of its patience and twice its patience.
+    /// The caller drops its `acquire` future after a random time, between 0.25 and 2 times [`PATIENCE`].
     DropAtRandom,
-    /// The caller drops its future at the end of its patience even while it works, as a request handler would.
+    /// The caller is cancelled after [`PATIENCE`] even if it already holds the lock, like a request handler that times
+    /// out.
     DropEvenInWork,
 }
 
@@ -62,7 +63,7 @@ struct Resource {
     is_in_use: AtomicBool,
 }
 
-/// Frees the resource when it is dropped, so also when the work is cancelled.
+/// Frees the resource on drop, so that cancelled work frees the resource too.
 struct UseGuard<'a>(&'a Resource);
 
 impl Drop for UseGuard<'_> {
@@ -98,7 +99,7 @@ struct Load {
     length: u64,
 }
 
-/// The load that the tests vary.
+/// The baseline load. Each test overrides some of its fields.
 const OVERLOAD: Load = Load {
     clients: 1,
     demand: 10.0,
@@ -191,7 +192,8 @@ impl Load {
         served as f64 / possible as f64
     }
 
-    /// Checks the served share on a network without loss or throttling.
+    /// Checks that the lock serves at least [`MIN_SHARE`] of the possible turns, on a network without loss or
+    /// throttling.
     fn assert_served(self, seed: u64) {
         self.assert_served_on(Network::default, seed, MIN_SHARE);
     }

@@ -1,4 +1,4 @@
-//! The faults that a replica's requests meet.
+//! Random faults for the requests of a replica.
 
 use std::ops::Range;
 
@@ -12,9 +12,9 @@ use crate::support::{millis, refusal, slow};
 pub(super) enum Stage {
     /// No faults at all.
     Calm,
-    /// No faults that only a person can fix, because a candidate then pauses for ten polls.
+    /// Only transient faults happen. Access is never denied, because a candidate then backs off for ten poll intervals.
     Transient,
-    /// No messages that are delivered long after the faults have stopped.
+    /// All faults happen except long delays and duplicates, which could arrive long after the faults have stopped.
     Prompt,
     Everything,
 }

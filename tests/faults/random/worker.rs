@@ -86,7 +86,7 @@ impl Resource {
     }
 }
 
-/// Writes to the resource, soon or much later, whatever has happened to the leadership by then.
+/// The leader's work. It sends each write after a random delay, even if the term has ended by then.
 pub(super) struct Worker {
     pub(super) name: String,
     pub(super) resource: Arc<Resource>,

@@ -22,7 +22,7 @@ const BYTES_PER_WRITE_UNIT: usize = 1_024;
 /// The key of the group's shard map.
 const MAP_KEY: &str = "g#shards";
 
-/// The capacity units that a partition has left. It saves up the units of one second at most.
+/// The capacity units that a partition has left. Unused capacity accumulates for at most one second.
 #[derive(Clone)]
 struct Partition {
     read_units: f64,
@@ -72,7 +72,7 @@ impl Table {
         if is_update(call) && key == MAP_KEY {
             self.map_bytes = string_bytes(call);
         }
-        // All other items fit into one unit.
+        // Every item except the shard map is small enough for one capacity unit.
         let item_bytes = if key == MAP_KEY { self.map_bytes.max(1) } else { 1 };
 
         let index = shard_of(&key, self.partitions.len().try_into().unwrap()) as usize;
@@ -128,7 +128,7 @@ async fn start_members(
 struct Saves {
     /// What the last owner of each shard has saved, or has tried to save.
     last_by_shard: HashMap<String, String>,
-    /// How often an owner has loaded something else than the last save of the previous owner.
+    /// How often an owner loaded a checkpoint that differed from the previous owner's last save.
     lost: usize,
     failed_loads: usize,
     /// How often work was stopped for another reason than a handoff or a shutdown.
@@ -169,7 +169,8 @@ struct Deploy {
 }
 
 impl Deploy {
-    /// Checks that each shard's next owner gets the last save. Returns how many writes of leases were throttled.
+    /// Checks that each shard's next owner loads the checkpoint that the previous owner saved last. Returns how many
+    /// writes to the members' leases were throttled.
     async fn assert_no_save_is_lost(self, settings: impl Fn(ShardsBuilder) -> ShardsBuilder + Sync) -> usize {
         let table = Table::new(self.partitions);
         let saves = Arc::new(Mutex::new(Saves::default()));
@@ -258,9 +259,11 @@ async fn peak_per_member_in_restart(members: usize) -> f64 {
 /// in that second, however many have started. From that size on, the peak is proportional to the size of the fleet.
 #[test]
 fn requests_of_a_restarting_fleet_grow_with_its_size() {
-    // In a smaller fleet all members join within the second, so the requests per member still rise with the size.
+    // This fleet size is the baseline. In a smaller fleet all members join within the first second, so the requests per
+    // member would still rise with the size.
     const BASE_MEMBERS: usize = 25;
-    // Random backoffs decide how many joins fall into the second. Quadratic growth would give 2.8 with 70 members.
+    // The limit needs a margin, because random backoffs decide how many members join in the first second. If the
+    // requests grew quadratically, the peak per member would be 2.8 times the baseline with 70 members.
     const TOLERANCE: f64 = 1.25;
     let limit = simulated(1, |_| peak_per_member_in_restart(BASE_MEMBERS)) * TOLERANCE;
 

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::journal::Journal;
 
-/// When work counts as acting.
+/// For how long the check of mutual exclusion counts a leader's work as active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Acts {
-    /// The work may outlast its lease, and relies on fencing then.
+    /// The work counts only while its lease is valid. It may run longer, and then relies on fencing.
     WhileValid,
     /// The work stops when its lease is no longer valid, so it must have stopped before the next term begins (I5).
     UntilItEnds,
@@ -46,7 +46,7 @@ struct Election {
 pub(crate) struct Invariants {
     pub(crate) journal: Journal,
     elections: Mutex<BTreeMap<String, Election>>,
-    /// Until when each process has each excuse.
+    /// When each exemption expires. The key is the name of the process and the reason for the exemption.
     excuses: Mutex<BTreeMap<(String, Excuse), Instant>>,
     violations: Mutex<Vec<String>>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct WorkGuard {
 
 impl Drop for WorkGuard {
     fn drop(&mut self) {
-        // The variable makes the view outlive the lock of the mutex.
+        // Binding the removed work to a variable drops its `LeadershipView` only after the mutex is unlocked.
         let _work = self.invariants.with_election(&self.election, |election| election.work.remove(&self.process));
     }
 }
@@ -116,7 +116,7 @@ impl Invariants {
         self.excuses.lock().unwrap().get(&(process.to_owned(), excuse)).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// Checks that at most one process acts in each election at this moment, by its status or by its work (I1).
+    /// Checks that each election has at most one process that reports itself as leader or has active work (I1).
     pub(super) fn check_exclusion(&self) {
         for (name, election) in &*self.elections.lock().unwrap() {
             self.check_election(name, election);

@@ -84,7 +84,8 @@ impl Journal {
 
 fn describe(target: &str, response: &Result<HttpResponse, ConnectorError>) -> String {
     match response {
-        // The engine generates the table's id and creation time, so the bodies of these responses are left out.
+        // Responses about the table are logged without their bodies, because the table's id and creation time differ
+        // between runs.
         Ok(response) if target.ends_with("Table") => format!("< {}", response.status().as_u16()),
         Ok(response) => {
             format!("< {} {}", response.status().as_u16(), sorted(response.body().bytes().unwrap_or_default()))

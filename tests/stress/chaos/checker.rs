@@ -23,10 +23,10 @@ pub(crate) struct Verdict {
     /// The total time for which processes certainly led.
     pub(crate) time_led: u64,
     pub(crate) overlaps: usize,
-    /// The shortest time from the end of one belief to the beginning of the next.
+    /// The shortest time between two consecutive periods of leadership (see [`Belief`]).
     pub(crate) smallest_gap: Option<u64>,
     pub(crate) fenced: WriteCounts,
-    /// Each fenced write has a copy without a fence, which shows what the fence prevents.
+    /// Leaders also send each write without a fence. These counts show what the fence prevents.
     pub(crate) unfenced: WriteCounts,
     /// How many terms ended for each reason.
     pub(crate) end_reasons: BTreeMap<String, usize>,
@@ -91,7 +91,7 @@ fn median_round_trip(evidence: &Evidence) -> u64 {
     round_trips.get(round_trips.len() / 2).copied().unwrap_or(0)
 }
 
-/// I1, I2: beliefs never overlap, and a later belief has a higher fencing token.
+/// Checks that no two processes believed that they led at the same time (I1), and that fencing tokens increase (I2).
 fn judge_exclusion(evidence: &Evidence, verdict: &mut Verdict) {
     let mut beliefs = evidence.beliefs.clone();
     beliefs.sort_unstable_by_key(|belief| belief.from);
@@ -110,7 +110,7 @@ fn judge_exclusion(evidence: &Evidence, verdict: &mut Verdict) {
     verdict.smallest_gap = beliefs.windows(2).map(|pair| pair[1].from.saturating_sub(pair[0].until)).min();
 }
 
-/// A belief includes its last moment, but a hold does not.
+/// Adds 1 ns to the end, because `Belief::until` is inclusive and `Hold::until` is exclusive.
 fn hold_of(belief: &Belief) -> Hold<Process> {
     Hold { holder: belief.process, token: Some(belief.fencing_token), from: belief.from, until: belief.until + 1 }
 }

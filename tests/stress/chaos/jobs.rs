@@ -12,10 +12,10 @@ use dynamo_elector_rig::sdk::client;
 use super::journal::{Event, JobRun, Journal, Process};
 use super::tables::{ELECTION, LOCKS_TABLE};
 
-/// The job that repeats no run.
+/// The name of the job whose interrupted runs are not retried.
 const AT_MOST_ONCE_JOB: &str = "each-second";
 const AT_MOST_ONCE_PERIOD: Duration = Duration::from_secs(1);
-/// The job that repeats interrupted runs.
+/// The name of the job whose interrupted runs are retried.
 const AT_LEAST_ONCE_JOB: &str = "each-five-seconds";
 const AT_LEAST_ONCE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -67,7 +67,7 @@ pub(crate) struct JobVerdict {
     pub(crate) started: usize,
     /// Occurrences that started again although the job's policy forbids it.
     pub(crate) twice: usize,
-    /// Runs that were not the first of their occurrence.
+    /// How many runs were retries of an occurrence that had started before.
     pub(crate) repeated: usize,
     /// Occurrences that the job's record reports as missed.
     pub(crate) missed: u64,

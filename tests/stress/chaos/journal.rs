@@ -49,7 +49,8 @@ pub(crate) struct Belief {
     pub(crate) until: u64,
 }
 
-/// The size of a belief in the file. Each check rewrites the last slot, so a kill loses only the last check.
+/// Each belief has a slot of this size in the file. Each successful check of the leadership rewrites the last slot, so
+/// a killed process loses at most its last check.
 const SLOT_BYTES: usize = 64;
 
 /// The two journal files of one process.

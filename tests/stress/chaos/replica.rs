@@ -1,4 +1,5 @@
-//! One replica: a process that campaigns, writes effects while it leads, and records when it believes that it leads.
+//! One replica: a process that campaigns, and records when it believes that it leads. While it leads, it sends writes
+//! to a second table. These writes are called *effects*.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -41,7 +42,8 @@ const LATE_SHARE: f64 = 0.15;
 pub(crate) fn die_with_parent() {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).unwrap();
 
-    // The parent may have ended already. Its end closes the standard input.
+    // The parent may have exited before the call above. Its exit closes this process's standard input, so this thread
+    // exits the process at the end of that input.
     std::thread::spawn(|| {
         let mut input = std::io::stdin();
         while matches!(input.read(&mut [0; 16]), Ok(1..)) {}
@@ -66,7 +68,8 @@ pub(crate) fn run() -> ! {
         let locks = builder.timing(Timing::aggressive()).build().await.unwrap();
         let elector = Elector::builder(&locks, ELECTION).build().unwrap();
         elector.shutdown_on_signal().unwrap();
-        // The journal's existence tells the parent that a signal leads to a graceful shutdown.
+        // The journal is created after the signal handler is installed, because the parent expects a graceful shutdown
+        // once the journal exists.
         let journal = Arc::new(Journal::create(&journals, process));
 
         let has_shut_down = Arc::new(AtomicBool::new(false));
@@ -94,7 +97,8 @@ pub(crate) fn run() -> ! {
 
         elector.stopped().await;
         locks.shutdown().await;
-        // A process that was frozen may get here before its first check after the thaw. So the thread checks once more.
+        // A process that was frozen may get here before `checking_thread` has run again. So that thread calls
+        // `is_valid()` once more after this flag is set.
         has_shut_down.store(true, Ordering::Release);
         checking_thread.join().unwrap();
     });
@@ -127,9 +131,10 @@ fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, has_shut_down: &Ato
         }
         let fencing_token = view.as_ref().map_or(0, LeadershipView::fencing_token);
 
-        // A view delays the release, and a term that ends voluntarily stays valid until the release. So this thread
-        // drops the view when the term is ending. It asks before `is_valid()`, so that after a pause it drops no view
-        // without a check.
+        // Holding `view` delays the release, and a term that ends voluntarily stays valid until the release. So this
+        // thread must drop the view when `ensure` reports that the term is ending. `ensure` is called before
+        // `is_valid()`, so that a term that expires while the process is frozen gets a failed check in the journal
+        // before its view is dropped.
         let is_ending = view.as_ref().is_some_and(|view| view.ensure(Duration::ZERO).is_err());
         let from = now();
         let is_valid = view.as_ref().is_some_and(LeadershipView::is_valid);

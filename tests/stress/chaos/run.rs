@@ -24,7 +24,7 @@ pub(crate) const BUSY_MILLIS_VARIABLE: &str = "CHAOS_BUSY_MILLIS";
 
 /// How often the run looks for faults that must end and for processes that have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A process counts as the current leader if it has confirmed its belief within this time.
+/// A process counts as the current leader if its journal shows a successful `is_valid()` call within this time.
 const MAX_BELIEF_AGE: u64 = 250 * MILLISECOND;
 /// A replica that has not exited this long after SIGTERM is killed, and the run fails.
 const SHUTDOWN_TIMEOUT: u64 = 30 * SECOND;
@@ -122,7 +122,8 @@ fn child_process(role: &str) -> Command {
 }
 
 impl Run {
-    /// The calling thread must also drive the run, because children end with the thread that started them.
+    /// Starts the server and the replicas. The calling thread must also drive the run, because the child processes are
+    /// killed when the thread that spawned them exits.
     pub(crate) fn start(folder: &Path, replica_count: usize) -> Self {
         let runtime = Runtime::new().unwrap();
         let effects = Effects::default();
@@ -155,7 +156,7 @@ impl Run {
         run
     }
 
-    /// The belief of the current leader.
+    /// Returns the latest journal entry of the process that currently leads, if there is one.
     fn leader(&self) -> Option<Belief> {
         let running = self.replicas.iter().filter(|replica| replica.is_running());
         let beliefs = running.filter_map(|replica| last_belief(&self.folder, replica.process));
@@ -259,13 +260,14 @@ impl Run {
 
     fn end_fault(&mut self, due: &ScheduledEnd) {
         let fault = &mut self.faults[due.fault];
-        // Only `StopAndReplace` ends in two steps. The first step has continued the replaced process.
+        // Only `StopAndReplace` gets here twice. The first call sends SIGCONT to the replaced process, and the second
+        // kills it.
         if fault.until.is_some() {
             self.kill_replaced_process(due);
             return;
         }
 
-        // The clock is read before the fault ends, so that the times which count from here are never too short.
+        // The end time is recorded before the fault really ends, so that delays measured from it are never too short.
         fault.until = Some(now());
         let replica = &mut self.replicas[due.replica];
         match fault.kind {

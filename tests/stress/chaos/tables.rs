@@ -27,7 +27,8 @@ pub(crate) type Effects = Arc<Mutex<Vec<Effect>>>;
 struct RecordingStore {
     engine: Embedded,
     effects: Effects,
-    /// A request holds this mutex until its effect is recorded, so that `effects` has the engine's order.
+    /// A request holds this mutex until its effect is recorded, so that `effects` lists the writes in the order in
+    /// which the engine handled them.
     one_at_a_time: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -139,7 +139,7 @@ async fn run_until_signal() {
     print_release(&elector);
 }
 
-/// A server of the probes shuts down when the elector has stopped.
+/// Runs an elector beside an axum server for its health probes. The server shuts down when the elector has stopped.
 async fn run_until_signal_beside_axum() {
     let engine = Embedded::in_memory().unwrap();
     let locks = embedded_client(&engine).await;
@@ -159,7 +159,7 @@ async fn run_until_signal_beside_axum() {
     print_release(&elector);
 }
 
-/// Endless work that is always ready. It reports each step that it makes without a valid lease.
+/// Loops forever without sleeping, and prints a line for each iteration that runs without a valid lease.
 async fn step_forever(is_valid: impl Fn() -> bool + Send) {
     loop {
         tokio::task::yield_now().await;
@@ -211,7 +211,8 @@ async fn spawn_task(endpoint: &str) {
     let leadership = elector.leadership().unwrap();
     from_task.recv().await.unwrap();
 
-    // The test stops this process at this line. A wait for leadership that began later would miss the only term.
+    // The test sends SIGSTOP when it reads this output. `wait_for_leadership` must come first, because the process's
+    // only term is over when it resumes.
     println!("the task works");
     leadership.cancelled().await;
     drop(leadership);
@@ -232,7 +233,7 @@ struct Resources {
 impl Resources {
     fn count() -> Self {
         let entries = |folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-        // A thread or a file descriptor may be gone when it is read.
+        // Errors are ignored, because a thread or a file descriptor may disappear after its directory was listed.
         let thread_names =
             entries("/proc/self/task").filter_map(|thread| std::fs::read_to_string(thread.join("comm")).ok());
         let threads = thread_names.filter(|name| name.starts_with("dynamo-elector")).count();

@@ -1,6 +1,7 @@
 //! Tests of the checker, which must find each kind of violation in made-up journals.
 //!
-//! A line of beliefs is `FENCING-TOKEN FROM UNTIL`. `Display for Event` shows the lines of events.
+//! A journal of beliefs has one line per period of leadership: `FENCING-TOKEN FROM UNTIL`. For the format of an event's
+//! line, see `Display for Event`.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 
@@ -74,7 +75,8 @@ fn overlap_with_a_long_earlier_term_is_found() {
     assert_eq!(verdict.overlaps, 2, "the first belief overlaps with both others: {verdict:?}");
 }
 
-/// A belief with a single check runs from the end of the check to its start, so `from` is after `until`.
+/// A belief runs from the end of the first successful `is_valid()` call to the start of the last. If there was only one
+/// such call, `from` is therefore after `until`.
 #[test]
 fn single_check_counts() {
     let possibly_after_first_term = with_beliefs(&["1 100 200\n", "2 250 140\n"]);
@@ -126,9 +128,9 @@ fn run_without_events_fails() {
 
 /// Replica 0 leads term 1 until just before 1 s.
 const FIRST_TERM: &str = "1 100000000 999000000\n";
-/// A check 1 ms after the thaw reports the loss.
+/// A call of `is_valid()` returns `false` 1 ms after the frozen process resumes.
 const CHECK_REPORTS_LOSS: &str = "check 1 999000000 7001000000 7001100000 false";
-/// The waiters see the cancellation token fire 3 ms and 4 ms after the thaw.
+/// A thread and a task see the cancellation token fire 3 ms and 4 ms after the process resumes.
 const THREAD_CANCELLED: &str = "cancelled 1 7003000000 thread";
 const TASK_CANCELLED: &str = "cancelled 1 7004000000 task";
 

@@ -19,7 +19,7 @@ pub(crate) struct Thaw {
     pub(crate) checked_after: u64,
     /// The time from the thaw until both a task and a thread had seen the cancellation token fire.
     pub(crate) cancelled_after: u64,
-    /// The part of `cancelled_after` in which the checking thread did not run either.
+    /// The part of `cancelled_after` in which the thread that polls `is_valid()` got no CPU time.
     pub(crate) starved_for: u64,
 }
 
@@ -58,7 +58,8 @@ pub(super) fn judge(evidence: &Evidence, failures: &mut Vec<String>) -> FrozenLe
     frozen
 }
 
-/// Returns `None` if the term had ended before the process was stopped, and an error if the leader missed its loss.
+/// Finds out how a frozen leader behaved after it resumed. Returns `None` if the term had ended before the process was
+/// stopped, and an error if the leader did not notice that it had lost the term.
 fn find_thaw(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed_at: u64) -> Result<Option<Thaw>, String> {
     let process = fault.process.ok_or("a stop without a target")?;
     let events = evidence.events.get(&process).map(Vec::as_slice).unwrap_or_default();
@@ -112,7 +113,7 @@ fn checks(events: &[Event]) -> impl Iterator<Item = &Check> {
     })
 }
 
-/// For how long the checking thread did not run between `from` and `until`.
+/// For how long the thread that polls `is_valid()` did not run between `from` and `until`.
 fn starved_time(events: &[Event], from: u64, until: u64) -> u64 {
     let time_within_bounds = |start: u64, end: u64| end.min(until).saturating_sub(start.max(from));
 
