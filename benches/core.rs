@@ -101,9 +101,9 @@ fn on_two_threads(measure: impl Fn() -> f64 + Sync) -> f64 {
 /// Prints the cost of `is_valid()`, and returns whether the cost is within its limits.
 fn validity_is_cheap() -> bool {
     const CALLS: u32 = 200_000;
-    /// The time of `is_valid()`, as a multiple of the time of a clock read.
+    /// The longest allowed time of `is_valid()`, as a multiple of the time of a clock read.
     const MAX_RATIO: f64 = 1.5;
-    /// The throughput of two threads, as a multiple of the throughput of one.
+    /// The lowest allowed throughput of two threads, as a multiple of the throughput of one thread.
     const MIN_SCALING: f64 = 1.8;
 
     let (_runtime, lock) = held_lock();
@@ -125,8 +125,8 @@ fn validity_is_cheap() -> bool {
 }
 
 /// Prints the time that this crate adds to the SDK's, and returns whether the addition is within its limit. The crate
-/// sends a command to the keeper, runs the protocol, builds the request, interprets the response and moves the deadline.
-/// For a read, the crate also decodes the record.
+/// sends a command to the keeper, runs the protocol, builds the request, interprets the response and moves the
+/// deadline. For a read, the crate also decodes the record.
 fn overhead_is_small() -> bool {
     const CALLS: u32 = 2_000;
 
@@ -145,8 +145,8 @@ fn overhead_is_small() -> bool {
 
 /// Prints the time of an operation with this crate and with the SDK alone. Returns whether the ratio is acceptable.
 fn report_overhead(operation: &str, crate_seconds: f64, sdk_seconds: f64) -> bool {
-    /// The limit is a ratio, because times differ between hosts. For an unknown reason, the ratio of the times is well
-    /// above the ratio of the instructions.
+    /// The limit is a ratio, because absolute times differ between hosts. For an unknown reason, the crate's overhead
+    /// is much larger in time than in the instructions that `counts.rs` counts.
     const MAX_RATIO: f64 = 1.6;
 
     let ratio = crate_seconds / sdk_seconds;

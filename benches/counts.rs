@@ -31,7 +31,8 @@ fn at_most(instructions_per_call: u64) -> LibraryBenchmarkConfig {
 /// Counts the instructions without a limit. `.ci/ours.py` limits what this crate adds to the SDK's instructions.
 fn counted() -> LibraryBenchmarkConfig {
     // The work of glibc's allocator depends on the order of earlier calls, which hash maps make random. A count would
-    // vary by up to 2,000 instructions. With this setting, the allocator takes each small block from a list for its size.
+    // vary by up to 2,000 instructions. With this setting, the allocator takes each small block from a list for its
+    // size.
     let allocator = "glibc.malloc.tcache_count=65535";
     let callgrind = Callgrind::with_args(["--cache-sim=no"]);
     LibraryBenchmarkConfig::default().env("GLIBC_TUNABLES", allocator).tool(callgrind).clone()
@@ -87,7 +88,8 @@ fn held_and_checked() -> (Runtime, Lock) {
     (runtime, lock)
 }
 
-// The count includes the clock read, which is a system call under Valgrind and a few more instructions without it.
+// The count includes the clock read. That read is a system call under Valgrind, and takes a few more instructions
+// outside Valgrind.
 #[library_benchmark(config = at_most(90))]
 #[bench::held(held_and_checked())]
 fn is_valid((runtime, lock): (Runtime, Lock)) -> (Runtime, Lock) {

@@ -29,7 +29,8 @@ const MISSING_AT_EDGES: f64 = 2.0;
 type HeartbeatTimes = BTreeMap<String, Vec<Instant>>;
 
 fn main() {
-    // The jobs come first: memory that the locks have freed would be used again, and hide what a schedule needs.
+    // The jobs run first. Otherwise the schedule would reuse memory that the locks have freed, and its memory usage
+    // would appear too low.
     run_jobs();
     hold_locks();
 }
@@ -56,7 +57,7 @@ fn hold_locks() {
         let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks");
         let locks = builder.share_http_client(true).create_table().timing(timing).build().await.unwrap();
         let held = acquire_locks(&locks, count).await;
-        // The writes so far include the acquisitions.
+        // The writes so far are discarded, because they include the acquisitions, which are not heartbeats.
         heartbeats.lock().unwrap().clear();
 
         let start = instant();
@@ -105,7 +106,8 @@ fn delay_requests_and_record_writes(faults: &Faults) -> Arc<Mutex<HeartbeatTimes
 }
 
 async fn acquire_locks(locks: &LockClient, count: u64) -> Vec<Lock> {
-    /// An unoptimised SDK takes seconds to send all acquisitions concurrently, and a lease lasts only ten seconds.
+    /// The concurrency is limited because an unoptimised build of the SDK takes seconds to send all acquisitions at
+    /// once, and a lease lasts only ten seconds.
     const CONCURRENT_ACQUISITIONS: usize = 16;
 
     let acquisitions = (0..count).map(|number| async move {
@@ -114,8 +116,8 @@ async fn acquire_locks(locks: &LockClient, count: u64) -> Vec<Lock> {
     futures::stream::iter(acquisitions).buffer_unordered(CONCURRENT_ACQUISITIONS).collect().await
 }
 
-/// How far each heartbeat was off its lock's schedule, as a share of the period. A lock's schedule starts with its first
-/// heartbeat.
+/// How far each heartbeat was off its lock's schedule, as a share of the period. A lock's schedule starts with its
+/// first heartbeat.
 fn sorted_deviations(heartbeats: &HeartbeatTimes, period: Duration) -> Vec<f64> {
     let mut deviations = Vec::new();
     for times in heartbeats.values() {
@@ -159,7 +161,7 @@ impl Intercept for RequestCounter {
 
 /// Runs `LOAD_JOBS` jobs, each once per second, for `LOAD_SECONDS`.
 fn run_jobs() {
-    /// The schedule creates the record of each job during this time, with one more write.
+    /// This time is not measured, because the schedule first creates each job's record, which takes an extra write.
     const WARM_UP: Duration = Duration::from_secs(3);
 
     let count = number_from_env("LOAD_JOBS", 25);

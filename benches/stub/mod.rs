@@ -60,8 +60,8 @@ impl HttpConnector for Stub {
 fn written_attributes(body: &[u8]) -> String {
     const BEFORE_VERSION: &[u8] = br#"":version":{"S":""#;
 
-    // The values of a request have a random order, on which the cost of a quicker search would depend. This search
-    // compares at every position, so it costs the same in each process.
+    // The SDK serializes the values in random order, so the cost of a search that stops at the first match would vary.
+    // This search scans the whole body, so that it costs the same in each run.
     let mut start = 0;
     for (position, window) in body.windows(BEFORE_VERSION.len()).enumerate() {
         if window == BEFORE_VERSION {

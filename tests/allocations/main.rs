@@ -80,8 +80,8 @@ fn held_lock_uses_bounded_memory() {
     let bytes_per_lock = counted.bytes_current / i64::from(LOCKS);
     let allocations_per_lock = counted.count_current / i64::from(LOCKS);
     println!("{bytes_per_lock} bytes for each of {LOCKS} locks, in {allocations_per_lock} allocations");
-    // Two fifths belong to the lock's task, one fifth to its queue, and the rest to the data that its handles share
-    // with the client.
+    // The lock's task takes two fifths of this memory, and the task's queue one fifth. The rest is the data that the
+    // lock's handles share with the client.
     assert_in_range("the bytes per lock", bytes_per_lock, 500..=7_168);
 }
 
@@ -131,7 +131,8 @@ fn running_shard_uses_bounded_memory() {
     assert_in_range("the bytes per shard", bytes_per_shard, 300..=4_000);
 }
 
-/// Many tasks wait for any of 64 keys, which are all held. A further waiter must need no memory per key.
+/// Many tasks wait for any of 64 keys, which are all held. The memory of each additional waiter must not grow with the
+/// number of keys.
 #[test]
 fn waiters_for_any_of_many_keys_use_bounded_memory() {
     let runtime = simulated_runtime();

@@ -1,5 +1,5 @@
-//! Users can spawn each public future. The signature of an `async fn` does not show whether its future is `Send`, and a
-//! change of the function's body can break that.
+//! Checks that each public future is `Send`, so that users can spawn it. The signature of an `async fn` does not show
+//! whether its future is `Send`, and a change to the function's body can make the future `!Send`.
 
 use aws_sdk_dynamodb::operation::put_item::builders::PutItemFluentBuilder;
 use dynamo_elector::schedule::{Run, Schedule, ScheduleAdmin};

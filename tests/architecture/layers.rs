@@ -77,8 +77,8 @@ fn modules_use_only_lower_layers() {
     assert_found_at_least(151, "uses of other modules", checked);
 }
 
-/// The modules of the protocol that may combine safety with pacing, which decides when a client sends its requests.
-/// Every other module of the protocol counts as safety code, including a new one.
+/// The modules of the protocol that may use both the safety code and the pacing code. Pacing decides when a client
+/// sends its requests. Every module that is not listed here counts as safety code, so a new module does too.
 const MAY_USE_PACING: &[&str] = &["campaign", "candidate", "choice", "client", "lock_release", "mod", "pacing"];
 
 /// `file` is a path within `src`.
@@ -108,8 +108,8 @@ fn safety_code_uses_no_pacing() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// Safety code proves from its observation of a record that a claim is safe. If waiting code could tell the observation
-/// what was read, the waiting code could get that proof for any claim.
+/// The safety code decides from the responses that it has observed whether a claim is safe. The waiting code, which is
+/// the modules in `MAY_USE_PACING`, must not supply those observations, because it could then make any claim look safe.
 #[test]
 fn waiting_code_reports_no_responses() {
     let mut checked = 0;
@@ -234,7 +234,7 @@ fn no_files_of_command_line_use_each_other() {
     assert_no_cycles(&cli_uses());
 }
 
-/// The folder of the crate root of the simulator, and of each test suite, benchmark and example that has a folder.
+/// The folders that contain a crate root: the simulator's, and those of the test suites, benchmarks and examples.
 fn test_programs() -> Vec<PathBuf> {
     let mut programs = vec![repository_path("sim/src"), repository_path("sim/tables/src")];
     for parent in ["tests", "benches", "examples", "cli/tests", "cli/benches"] {

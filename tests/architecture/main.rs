@@ -87,7 +87,7 @@ fn restricted_apis_are_used_only_where_allowed() {
     }
 }
 
-/// A reader who moves between the README and the API reference meets the same first program.
+/// The README and the API reference must begin with the same example, because readers move between the two.
 #[test]
 fn front_pages_open_with_the_same_program() {
     let readme = read("README.md");
@@ -166,7 +166,7 @@ fn migration_guide_names_only_public_items() {
     assert!(unknown.is_empty(), "docs/migrating.md names {unknown:?}, which docs/public-api.txt does not list");
 }
 
-/// `tests/behaviour/elector/end_reasons.rs` must have a test for each reason, which is named after the reason.
+/// `tests/behaviour/elector/end_reasons.rs` must have one test per `EndReason`, with the same name as the reason.
 #[test]
 fn every_end_reason_has_test() {
     let code = read("src/protocol/end_reason.rs");
@@ -196,8 +196,8 @@ fn handles_are_send_and_sync() {
     assert_send_and_sync::<dynamo_elector::Error>();
 }
 
-/// The notice of a handoff lasts until shortly after the next heartbeat or poll, but no longer than the default limit.
-/// The manual rounds it up to tenths of a second.
+/// How long a leader announces a handoff in advance: until shortly after the next heartbeat or poll, but no longer than
+/// the default limit. The result is rounded up to tenths of a second, as in the manual.
 fn documented_notice(timing: Timing) -> Duration {
     let default_limit = (timing.heartbeat() * 2).min(Duration::from_secs(5));
     let notice = timing.heartbeat().max(timing.poll()) + Duration::from_millis(250);
@@ -230,14 +230,14 @@ fn documented_grace_periods_match_code() {
     }
 }
 
-/// The description of the record lists exactly the attributes that the code writes, in the same order.
+/// `docs/internals/wire.md` must list exactly the attributes that the code writes, in the same order.
 #[test]
 fn documented_attributes_match_code() {
     let code = read("src/store/format/attribute.rs");
     let constants = before(&code, "ALL:").lines().filter(|line| line.contains(" const "));
     let written: Vec<&str> = constants.filter_map(|line| line.split('"').nth(1)).collect();
 
-    // The tables with two columns describe the JSON within an attribute.
+    // Tables with two columns are skipped, because they describe the JSON within an attribute.
     let rows = table_rows("docs/internals/wire.md");
     let attribute_rows = rows.iter().filter(|row| row.len() > 2);
     let documented: Vec<&str> = attribute_rows.filter_map(|row| row[0].strip_prefix('`')?.strip_suffix('`')).collect();

@@ -1,4 +1,4 @@
-//! Reads from the sources of a crate which file uses which other file.
+//! Parses the sources of a crate to find the dependencies between its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -162,7 +162,7 @@ struct Module {
 }
 
 impl Module {
-    /// Resolves `crate`, `self` and `super` in a path that this module has written. A path into another crate becomes a
+    /// Resolves `crate`, `self` and `super` in a path that appears in this module. A path into another crate becomes a
     /// path that [`Crate::defining_file`] does not find.
     fn absolute(&self, written: &[String]) -> AbsolutePath {
         let mut path = self.path.clone();
@@ -209,7 +209,7 @@ impl Module {
     }
 }
 
-/// Collects the paths that the code writes out in place of an import.
+/// Collects the qualified paths in the code, such as `crate::a::A`, which use an item without importing it.
 impl<'ast> Visit<'ast> for Module {
     fn visit_path(&mut self, path: &'ast syn::Path) {
         let names: Vec<String> = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
@@ -229,7 +229,7 @@ fn appended(path: &[String], name: &syn::Ident) -> Vec<String> {
     path
 }
 
-/// Whether the item has `#[cfg(test)]`, or the same attribute for the documentation.
+/// Whether the item has `#[cfg(test)]`, `#[cfg(doc)]` or `#[cfg(doctest)]`.
 fn is_only_for_tests(item: &Item) -> bool {
     let attributes = match item {
         Item::Mod(item) => &item.attrs,

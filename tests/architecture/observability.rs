@@ -63,7 +63,7 @@ fn library_metrics() -> BTreeMap<String, Metric> {
         let declarations = before(after(row, "["), "]").split(';');
         let mut labels: BTreeSet<String> =
             declarations.filter_map(|label| words(label).next()).map(str::to_owned).collect();
-        // Each job belongs to an election, whose name the library adds.
+        // Each job belongs to an election, so the library adds the election's name as the label `name`.
         if labels.contains("job_name") {
             labels.insert("name".to_owned());
         }
@@ -74,7 +74,8 @@ fn library_metrics() -> BTreeMap<String, Metric> {
     metrics
 }
 
-/// The command line has no catalog, so this function collects the string literals that are such a metric's name.
+/// The names of the command line's metrics. They are collected from the string literals in `cli/src`, because the
+/// command line has no catalog of metrics.
 fn command_line_metrics() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for path in files_below("cli/src") {
@@ -94,7 +95,7 @@ fn command_line_metrics() -> BTreeSet<String> {
 enum TextKind {
     /// A query must name a histogram with one of the suffixes `_bucket`, `_sum` and `_count`.
     Queries,
-    /// A page may also name a histogram as a whole.
+    /// A page of the manual may also name a histogram without a suffix.
     Page,
 }
 
@@ -302,7 +303,8 @@ fn rules_are_short_and_read_no_alerts() {
     }
 }
 
-/// With this order an alert sees the recorded values of the same evaluation, and users can delete the end of the file.
+/// A recording rule must precede the rules that read it, so that an alert sees values from the same evaluation, and so
+/// that users can delete the end of the file without breaking the remaining rules.
 #[test]
 fn recording_rules_are_used_and_precede_their_uses() {
     let mut recorded = BTreeSet::new();
@@ -326,7 +328,8 @@ fn recording_rules_are_used_and_precede_their_uses() {
 #[test]
 fn rules_select_only_our_series_and_keep_elections_apart() {
     for Rule { name, expression } in rules() {
-        // Other programs export metrics with the same names, but without the label `table`.
+        // Each selector must require the label `table`, because other programs export metrics with the same names but
+        // without that label.
         let series_count = words(&expression).filter(|word| is_library_metric(word)).count();
         assert_eq!(expression.matches(r#"{table!="""#).count(), series_count, "{name}: {expression}");
 

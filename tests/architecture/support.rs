@@ -77,7 +77,8 @@ pub(crate) fn table_rows(page: &str) -> Vec<Vec<String>> {
     read(page).lines().filter(is_row).map(cells).collect()
 }
 
-/// Guards a check that parses text. After a change of the text's format, the check must not pass by finding nothing.
+/// Fails if a check that parses text has found too few matches. Otherwise a change of the text's format could make the
+/// check pass because it finds nothing.
 #[track_caller]
 pub(crate) fn assert_found_at_least(minimum: usize, what: &str, found: usize) {
     assert!(found >= minimum, "the check found only {found} {what}, not {minimum} or more: has their format changed?");

@@ -1,4 +1,4 @@
-//! The peer's side of `PROTOCOL.md`, for the peers that this test binary plays itself.
+//! The peer's side of `PROTOCOL.md`, for the peers that are built into this test binary.
 
 use std::time::Duration;
 

@@ -19,14 +19,15 @@ const CONTEST_TIME: Duration = Duration::from_secs(60);
 /// A contender holds the lock for this long, and then pauses before its next acquisition.
 const HOLD_MS: u64 = 400;
 const PAUSE_MS: u64 = 50;
-/// A client without a safety margin may report the end of its lock this long after it has checked its clock.
+/// The longest tolerated overlap at the end of the peer's term. The peer keeps no safety margin, and some time passes
+/// between its check of the lease and its report that the term has ended.
 const REPORTING_DELAY: Duration = Duration::from_millis(50);
-/// The contest proves too little about a contender that has had fewer terms.
+/// Each contender must hold the lock at least this often, because otherwise the contest proves too little.
 const MIN_TERMS: usize = 3;
 /// How long the contest may continue for a contender that has had too few terms.
 const MAX_OVERTIME: Duration = Duration::from_secs(120);
 
-/// `CONTEST_SEED` repeats the kills of a run.
+/// To reproduce a run's sequence of kills, set `CONTEST_SEED` to the seed that the run printed.
 #[test]
 fn contest_with_peer_for_one_minute() {
     let seed = std::env::var("CONTEST_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
@@ -49,7 +50,8 @@ fn contest_with_peer_for_one_minute() {
         }
     }
 
-    // The lock is not fair, and a JVM that has just started loses most races. So the contest continues without kills.
+    // The lock is not fair, and a JVM that has just started loses most races. So the contest continues without kills
+    // until each contender has had enough terms.
     while !has_each_had_enough_terms(&journal) && start.elapsed() < CONTEST_TIME + MAX_OVERTIME {
         read_output(&mut journal, &contenders);
     }

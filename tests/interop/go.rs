@@ -273,7 +273,7 @@ impl GoPeer {
         }
     }
 
-    /// The option `FailIfLocked` of dynamolock, which refuses any record that is not released, however old it is.
+    /// Imitates dynamolock's option `FailIfLocked`, which gives up on any record that is not released, however old.
     fn try_acquire(&self, key: &str) -> Result<bool, String> {
         let existing = self.read(key)?;
         if existing.as_ref().is_some_and(|item| !is_released(item)) {
@@ -365,7 +365,7 @@ impl GoPeer {
         }
     }
 
-    /// One term of a contender.
+    /// Holds the acquired lock for up to `hold`, reports the term on stdout, and releases the lock.
     fn hold_and_release(&self, key: &str, hold: Duration) {
         println!("from {} -", now());
         let start = instant();

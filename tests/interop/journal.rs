@@ -6,7 +6,7 @@ use dynamo_elector_rig::exclusion::Hold;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// The beliefs that have not ended yet, by contender.
+    /// The current term of each contender that still believes that it holds the lock. The key is the contender's index.
     open: BTreeMap<usize, Hold<usize>>,
     /// When each contender considered itself the holder, in nanoseconds of the host's clock.
     pub(crate) beliefs: Vec<Hold<usize>>,
@@ -46,7 +46,7 @@ impl Journal {
         }
     }
 
-    /// Ends the contender's open belief at the time of the contender's last line.
+    /// Ends the contender's current term, if any, at the last time that the contender has reported.
     pub(crate) fn end_belief(&mut self, contender: usize) {
         if let Some(belief) = self.open.remove(&contender) {
             self.beliefs.push(belief);

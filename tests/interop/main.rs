@@ -14,7 +14,8 @@ mod peer;
 mod scenarios;
 mod world;
 
-/// The entry point of the processes of this crate's client and of the scripted Go client, not a test itself.
+/// This function is not a test. It is the entry point of the child processes that run this crate's client or the
+/// scripted Go client.
 #[test]
 #[ignore = "started by the other tests"]
 fn peer_process() {

@@ -16,7 +16,7 @@ use super::commands::{
     Commands, TICK_INTERVAL, exit_at_end_of_input, parse_attributes, parse_data, parse_millis, print_error, serve,
 };
 
-/// The variables that choose the client's `LeaseFormat` and `FencingTokens`, by the name of the variant.
+/// The environment variables that choose the client's `LeaseFormat` and `FencingTokens`. Each holds a variant's name.
 pub(crate) const LEASE_FORMAT_VARIABLE: &str = "PEER_LEASE_FORMAT";
 pub(crate) const FENCING_TOKENS_VARIABLE: &str = "PEER_FENCING_TOKENS";
 
@@ -142,7 +142,8 @@ impl OurPeer {
         })
     }
 
-    /// One term of a contender. Besides what the protocol demands, the term sends one fenced write.
+    /// Holds the lock for up to `hold`, reports the term on stdout, and releases the lock. Also sends one fenced write,
+    /// which `PROTOCOL.md` does not require.
     async fn hold_and_release(&self, lock: Lock, hold: Duration) {
         let start = instant();
         let fencing_token = match lock.fencing_token() {

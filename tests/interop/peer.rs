@@ -20,7 +20,7 @@ pub(crate) enum Kind {
         lease_format: LeaseFormat,
         fencing_tokens: FencingTokens,
     },
-    /// The captured requests of the Go client, in the order of its algorithm.
+    /// An imitation of the Go client dynamolock, which replays requests that were captured from the real client.
     ScriptedGo,
     /// Any program that implements the protocol.
     External {

@@ -51,7 +51,8 @@ fn assert_prompt_acquisition(released_at: Instant) {
     assert_elapsed("the time from the release to the acquisition", released_at, Duration::ZERO..=POLL);
 }
 
-/// This crate's client waits a quarter longer than a foreign lease, because such a holder keeps no safety margin.
+/// How long this crate's client waits before it takes over the peer's lock. The client adds a quarter to the lease,
+/// because a third-party holder keeps no safety margin.
 fn takeover_wait(peer_lease: Duration) -> Duration {
     peer_lease * 5 / 4
 }
@@ -146,7 +147,7 @@ fn dead_peers_lock_is_taken_over() {
     });
 }
 
-/// R12: tries that do not wait also notice the expiry.
+/// Repeated calls of `try_acquire` notice that the lease has expired, although no single call waits (R12).
 #[test]
 fn repeated_tries_take_over_dead_peers_lock() {
     let try_interval = Duration::from_millis(500);
@@ -197,8 +198,8 @@ async fn wait_for_heartbeat(locks: &LockClient) {
     }
 }
 
-/// Repeated tries of the Java client take over a dead lock. The tries of dynamolock never do, because dynamolock keeps
-/// no observations between calls.
+/// Repeated non-blocking attempts of the Java client take over a dead holder's lock. Those of dynamolock never do,
+/// because dynamolock does not remember between calls what it has read.
 #[test]
 fn own_try_takes_over_only_in_java() {
     let world = World::new();
@@ -362,7 +363,7 @@ fn instructions_do_not_affect_peer() {
     assert!(!record.is_released(), "{record:?}");
     assert_eq!(peer.ask("believes job"), "yes");
 
-    // The pause outlasts the peer's release.
+    // The election stays paused after the peer has released the lock.
     assert_eq!(peer.ask(RELEASE), "released");
     std::thread::sleep(OUR_LEASE);
     assert_does_not_lead(&elector);
@@ -507,7 +508,8 @@ fn tokens_increase_across_peers_terms() {
     assert_in_range("the first fencing token", fencing_tokens[0], 1..);
     assert!(fencing_tokens.is_sorted_by(|earlier, later| earlier < later), "{fencing_tokens:?}");
 
-    // Without a fence record, a client that follows the peer gets no fencing token rather than an old one.
+    // Without a fence record, a client that acquires the lock after the peer gets an error instead of a stale fencing
+    // token.
     assert_eq!(peer.ask(ACQUIRE), "acquired");
     assert_eq!(peer.ask(RELEASE), "released");
     let error = term_of_new_client(&world, FencingTokens::LockRecord).unwrap_err();

@@ -25,7 +25,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// The peer is the client that `INTEROP_PEER` names.
+    /// Starts the server and creates its tables. The environment variable `INTEROP_PEER` chooses the kind of peer.
     pub(crate) fn new() -> Self {
         let server = Server::start();
         let runtime = Runtime::new().unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// One computing thread for each processor, at normal priority. The threads stop when this value is dropped.
+/// One spinning thread per processor, at normal priority. The threads stop when this value is dropped.
 pub(crate) struct BusyThreads {
     stop: Arc<AtomicBool>,
 }

@@ -1,4 +1,4 @@
-//! The driver for this crate: for its locks, or for its electors.
+//! The driver through which the harness controls dynamo-elector's locks or electors.
 
 mod protocol;
 

@@ -20,7 +20,7 @@ pub(crate) struct HostUsage {
     pub(crate) load_mean: f64,
     /// The highest of those load averages.
     pub(crate) load_max: f64,
-    /// The busy share of all processors together. Time that the hypervisor took away counts as busy.
+    /// The CPU utilization over all processors. Steal time counts as busy.
     pub(crate) cpus_percent: f64,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn cpus() -> anyhow::Result<usize> {
     Ok(std::thread::available_parallelism()?.get())
 }
 
-/// The time of all processors together since the host started.
+/// The CPU time since boot in clock ticks, summed over all processors.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Ticks {
     all: f64,
@@ -81,8 +81,8 @@ impl Ticks {
     }
 
     fn parse(stat: &str) -> Option<Self> {
-        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Later fields give the time of guests,
-        // which user and nice already include.
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Later fields give the time of
+        // guests, which user and nice already include.
         let line = stat.lines().next()?.strip_prefix("cpu ")?;
         let fields: Vec<f64> = line.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
 
@@ -91,7 +91,7 @@ impl Ticks {
         Some(Self { all: fields.iter().sum(), idle: idle + iowait })
     }
 
-    /// The busy share of all processors together between `self` and `later`.
+    /// The CPU utilization over all processors between the samples `self` and `later`.
     pub(crate) fn busy_percent(self, later: Self) -> f64 {
         let all = (later.all - self.all).max(1.0);
         let idle = later.idle - self.idle;

@@ -1,5 +1,5 @@
-//! The rig's server as all scenarios use it: one engine that reports what each request costs, and a port with the same
-//! round trip for each client.
+//! The simulated DynamoDB that all scenarios use. One embedded engine reports what each request costs. Each client
+//! reaches the engine through its own port, and all ports have the same simulated latency.
 
 use std::time::Duration;
 

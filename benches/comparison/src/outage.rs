@@ -24,7 +24,7 @@ pub(crate) struct Options {
     client: String,
     #[arg(long, default_value_t = 1_000)]
     locks: usize,
-    /// How many computing threads for each processor starve the host during the outage. Each number is one run.
+    /// How many spinning threads per processor load the host during the outage. Each number in the list is one run.
     #[arg(long, value_delimiter = ',', default_value = "0,8")]
     busy_threads: Vec<usize>,
 }

@@ -82,7 +82,7 @@ pub(crate) struct Ready {
     promise: Option<Promise>,
 }
 
-/// The time for which a worker held a lock that the worker has since released.
+/// The interval during which a worker held a lock. The driver reports the interval after the release.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Turn {
     pub(crate) worker: usize,
@@ -90,8 +90,8 @@ pub(crate) struct Turn {
     pub(crate) until: u64,
 }
 
-/// A client's promise to report a loss `validity` after the send of the last answered write, and at most `guard` later.
-/// Both times are in nanoseconds.
+/// A client's promise to report a lost lock in time. The report is due `validity` after the client sent its last
+/// acknowledged write, and may be up to `guard` late. Both durations are in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) struct Promise {
     pub(crate) validity: u64,
@@ -123,8 +123,8 @@ impl LeaseSettings {
     pub(crate) const ECONOMY: Self =
         Self { lease: Duration::from_secs(30), heartbeat: Duration::from_secs(10), ..Self::DEFAULT };
 
-    /// The same settings with few checks, for scenarios that do not time a loss. Frequent checks would only add
-    /// processor time.
+    /// The same settings with a long `check_interval`, for scenarios that do not measure when a lost lock is noticed.
+    /// Frequent checks would only add processor time.
     pub(crate) fn rarely_checked(self) -> Self {
         Self { check_interval: Duration::from_millis(500), ..self }
     }
@@ -191,7 +191,7 @@ impl Peer {
         Mark(self.events.borrow().len())
     }
 
-    /// Sends a command, and returns the mark before its events.
+    /// Sends a command. Returns a mark that precedes all events that the command causes.
     pub(crate) fn send(&self, command: &str) -> anyhow::Result<Mark> {
         let mark = self.mark();
         self.process.send(command).context("the driver ended")?;

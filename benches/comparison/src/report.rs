@@ -14,7 +14,7 @@ use anyhow::Context;
 use crate::results::{Client, Results, Setup};
 use chart::Curve;
 
-/// The report replaces what stands between these lines, and keeps the rest of the page.
+/// The report replaces the text between these two marker lines in `results.md`, and keeps the rest of the page.
 const BEGIN: &str = "<!-- comparison: begin -->\n";
 const END: &str = "<!-- comparison: end -->\n";
 /// The path of the stored results, relative to the report's folder.

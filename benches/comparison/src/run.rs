@@ -41,7 +41,7 @@ pub(crate) struct Options {
     /// How many clients run side by side, except in `contention`, `overload`, `many` and `ladder`.
     #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
     side_by_side: usize,
-    /// How many scenarios that measure waiting run side by side. Each needs up to two processors.
+    /// How many scenarios run concurrently, among those that mostly wait. Each needs up to two processors.
     #[arg(long, default_value_t = 1)]
     scenarios_at_once: usize,
     /// The folder for the report.
@@ -61,7 +61,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
         peers.push(version(&plan, kind).await?);
     }
 
-    // If the stored results do not fit this run, the run fails before it measures anything.
+    // The stored results are read first, so that a run with an incompatible setup fails before it measures anything.
     let run = Run { options, plan, setup, revision, kinds, peers };
     run.stored_results()?;
 

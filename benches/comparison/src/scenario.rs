@@ -54,8 +54,8 @@ impl Scenario {
         !matches!(self, Self::Crowds | Self::Overload | Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
     }
 
-    /// Whether each client needs the host for itself. In `contention`, the other clients would otherwise be measured
-    /// while 18 Java processes start.
+    /// Whether the clients must be measured one at a time. `contention` is such a scenario because the Java client
+    /// starts 18 processes there, which would disturb the measurements of the other clients.
     pub(crate) fn runs_clients_alone(self) -> bool {
         matches!(self, Self::Contention | Self::Overload | Self::Many | Self::Ladder)
     }

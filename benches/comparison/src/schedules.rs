@@ -1,4 +1,5 @@
-//! This crate's schedule beside tokio-cron-scheduler: replicas under the same faults, and many jobs in one process.
+//! Compares dynamo-elector's scheduler with tokio-cron-scheduler in two set-ups: several replicas under the same
+//! faults, and many jobs in one process.
 
 pub(crate) mod replica;
 
@@ -26,9 +27,9 @@ use replica::{ELECTION, Scheduler, Start};
 
 const REPLICAS: usize = 3;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// How long the replicas run on after the time of the faults, so that late runs are seen too.
+/// How long the replicas keep running after the period with faults, so that late runs are counted too.
 const SETTLE_SECONDS: u64 = 10;
-/// A limit that is longer than a replica's start or a failover.
+/// The timeout of a wait for a run. It is longer than a replica's startup or a failover.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MILLIS_BETWEEN_FAULTS: Range<u64> = 3_000..8_000;
 const MILLIS_OF_FAULT: Range<u64> = 1_000..6_000;
@@ -40,7 +41,7 @@ const WARM_UP_SECONDS: u64 = 4;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How long replicas are killed and frozen.
+    /// The length of the period during which replicas are killed and frozen.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
     /// The seed from which the faults are drawn.
@@ -134,7 +135,7 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
     let occurrences = Occurrences::count(&starts, measured_seconds);
     let left_out = due - occurrences.ran;
 
-    // An occurrence counts as reported if the job's record has it, although no replica has started it.
+    // A skipped occurrence counts as reported if the job's record accounts for it, although no replica has started it.
     let ever_ran = Occurrences::count(&starts, 0..u64::MAX).ran;
     let reported = recorded_occurrences(&url).await?.saturating_sub(ever_ran).min(left_out);
 

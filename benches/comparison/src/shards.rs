@@ -1,5 +1,5 @@
-//! This crate's shards beside the lease coordinator of the Kinesis Client Library (KCL): in the steady state,
-//! after a crash and after a join.
+//! Compares dynamo-elector's shards with the lease coordinator of the Kinesis Client Library (KCL): in the steady
+//! state, after a member crashes, and after a member joins.
 
 pub(crate) mod member;
 mod owners;
@@ -25,13 +25,14 @@ use owners::{GroupSize, Owners};
 
 const MEMBERS: usize = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// A limit that is longer than a group's start or recovery.
+/// The timeout of a wait for the group. It is longer than a group's startup or its recovery from a crash.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// KCL looks for leases with this period. This crate watches all members for the same time after a start.
+/// The interval at which KCL looks for leases to take. It is also how long a member of dynamo-elector watches all other
+/// members after a start.
 const PERIOD: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Many Java virtual machines start concurrently, and these options leave the processors to the others.
+/// These options reduce the CPU usage of each JVM, because many JVMs start concurrently.
 const JAVA_OPTIONS: [&str; 3] =
     ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"];
 
@@ -40,7 +41,7 @@ pub(crate) struct Options {
     /// How many crashes are measured, each in a new group.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     crashes: u32,
-    /// How long to wait for the balance after a join.
+    /// How long to wait for the shards to be balanced after a member joins.
     #[arg(long, default_value_t = 180)]
     join_seconds: u64,
     /// The driver of KCL.
@@ -79,13 +80,13 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the client's row of the table. Each round measures a crash, and the first round also measures the steady state
-/// and a join.
+/// Returns the client's row of the table. Each round measures a crash, and the first round also measures the steady
+/// state and a join.
 async fn measure(client: Client, options: &Options) -> anyhow::Result<Vec<String>> {
     let mut rounds = options.crashes;
     if client == Client::TunedKcl {
-        // The tuned setting affects only joins, so one round is enough. The round starts a minute late, after the
-        // virtual machines of the other KCL group.
+        // The tuned setting affects only joins, so one round is enough. The round waits a minute, so that the JVMs of
+        // the untuned KCL group start first.
         rounds = 1;
         sleep(MINUTE).await;
     }
@@ -95,7 +96,7 @@ async fn measure(client: Client, options: &Options) -> anyhow::Result<Vec<String
     let mut join_cells = Vec::new();
     for round in 0..rounds {
         let mut group = Group::start(client, options).await?;
-        // Each crash falls into another part of the period.
+        // Each round crashes its member at a different phase of `PERIOD`.
         sleep(PERIOD + PERIOD.mul_f64(f64::from(round) + fastrand::f64()) / rounds).await;
 
         if round == 0 {
@@ -116,7 +117,7 @@ async fn measure(client: Client, options: &Options) -> anyhow::Result<Vec<String
     Ok(row)
 }
 
-/// The members of one client, on an engine of their own.
+/// A shard group whose members all run the same client. Each group has its own engine.
 struct Group<'a> {
     client: Client,
     options: &'a Options,
@@ -187,7 +188,8 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Waits for a state of the owners, and returns how long the wait took. Returns `None` after the limit.
+    /// Waits until `is_reached` returns true, and returns how long the wait took. Returns `None` if `limit` passes
+    /// first.
     async fn seconds_until(&self, limit: Duration, is_reached: impl FnMut(&Owners) -> bool) -> Option<f64> {
         let start = now();
         let in_time = timeout(limit, self.owners.subscribe().wait_for(is_reached)).await.is_ok();
@@ -213,8 +215,8 @@ impl<'a> Group<'a> {
         self.seconds_until(TIMEOUT, |owners| owners.running() == SHARDS).await.context("no recovery")
     }
 
-    /// Replaces the member that has crashed. Returns the table's cells for the time until the group is balanced, and for
-    /// the overlaps. The time does not include the start of the new member's process.
+    /// Replaces the member that has crashed. Returns the table's cells for the time until the group is balanced, and
+    /// for the overlaps. The time does not include the start of the new member's process.
     async fn measure_join(&mut self) -> anyhow::Result<Vec<String>> {
         self.owners.send_modify(Owners::restart_counts);
         self.add_member()?;

@@ -16,7 +16,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Summarizes the values. If there are none, the count is 0, and the other fields are 0 without a meaning.
+    /// Summarizes the values. If there are none, all fields are 0, and only `count` is meaningful.
     pub(crate) fn of(values: &[f64]) -> Self {
         if values.is_empty() {
             return Self::default();

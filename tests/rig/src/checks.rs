@@ -12,7 +12,8 @@ use dynamo_elector::{Elector, Error, ErrorKind, Leadership, Lock, LockClient, Lo
 use crate::simulated::caller::Caller;
 use crate::simulated::support::{Item, drop_after, since, sleep};
 
-/// The bound of waits whose length a test does not check, in milliseconds. It exceeds the longest lease of any test.
+/// The timeout, in milliseconds, for waits whose duration a test does not check. It exceeds the longest lease of any
+/// test.
 const LONGEST_WAIT: u64 = 660_000;
 
 /// Prints the named variables if the test fails while the returned guard exists, so that a failure in a loop names its
@@ -147,13 +148,13 @@ pub fn assert_holds_nothing(locks: &LockClient) {
     assert!(held.is_empty(), "the client should hold no lock, but holds {held:?}");
 }
 
-/// Checks that a try has acquired the lock, and drops the lock.
+/// Checks that a call such as `try_acquire` has acquired the lock, and drops the lock.
 #[track_caller]
 pub fn assert_acquired(tried: Result<Option<Lock>, Error>) {
     assert!(matches!(tried, Ok(Some(_))), "the try should acquire the lock, but returned {tried:?}");
 }
 
-/// Checks that a try has reported the lock as held.
+/// Checks that a call such as `try_acquire` has found the lock held.
 #[track_caller]
 pub fn assert_busy(tried: Result<Option<Lock>, Error>) {
     assert!(matches!(tried, Ok(None)), "the try should find the lock held, but returned {tried:?}");

@@ -105,7 +105,7 @@ pub fn violations<H: Clone>(holds: &[Hold<H>]) -> Vec<Violation<H>> {
     let mut by_token: Vec<&Hold<H>> = holds.iter().filter(|hold| hold.token.is_some()).collect();
     by_token.sort_by_key(|hold| (hold.token, hold.from));
 
-    // Of the holds that the loop has passed, `last_to_end` ends last.
+    // `last_to_end` is the hold with the latest `until` among the holds visited so far.
     let Some(&(mut last_to_end)) = by_token.first() else { return found };
     for pair in by_token.windows(2) {
         let previous = pair[0];

@@ -55,7 +55,7 @@ impl Process {
 
     /// The process ID. `None` after [`Self::kill`], because the ID may then belong to another process.
     pub fn pid(&self) -> Option<Pid> {
-        // Waiting for a child closes the child's input.
+        // `Child::wait` closes the child's stdin, so a missing stdin means that the child has been reaped.
         let is_reaped = self.0.stdin.is_none();
         if is_reaped { None } else { Some(Pid::from_child(&self.0)) }
     }

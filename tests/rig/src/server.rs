@@ -73,7 +73,8 @@ impl Server {
         Self::listen(Arc::clone(&self.store), distance, Protocol::Http1)
     }
 
-    /// Opens a port that speaks HTTP/2 over TLS, as some proxies do. Its responses can't be raw, and don't trickle.
+    /// Opens a port that speaks HTTP/2 over TLS, as some proxies do. This port does not support [`Response::raw`], and
+    /// [`Faults::trickles`] does not slow its responses.
     pub fn open_http2_port(&self, distance: Distance) -> Self {
         Self::listen(Arc::clone(&self.store), distance, Protocol::Http2)
     }
@@ -121,7 +122,7 @@ impl Server {
         &self.store.log
     }
 
-    /// The requests to this port that arrived at or after `from`, a time of [`crate::clock::now`].
+    /// The requests to this port that arrived at or after `from`, which is a timestamp from [`crate::clock::now`].
     pub fn calls_since(&self, from: u64) -> Vec<Call> {
         self.log().of(self.client, from)
     }

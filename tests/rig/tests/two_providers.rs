@@ -1,5 +1,5 @@
-//! An application that turns on the crypto provider `ring` in rustls, while the SDK turns on `aws-lc-rs`. The default
-//! provider is global to the process, so this test has a binary of its own.
+//! Tests an application that enables the crypto provider `ring` in rustls, while the SDK enables `aws-lc-rs`. The
+//! default provider is global to the process, so this test has a binary of its own.
 
 use dynamo_elector::LockClient;
 use dynamo_elector_rig::checks::assert_contains;

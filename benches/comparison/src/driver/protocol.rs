@@ -61,7 +61,8 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-// A driver with a manifest of its own includes this file, and cannot depend on the rig.
+// These imports go through `super`, because the driver of dynamodb-lease includes this file and cannot depend on the
+// test rig.
 use super::{Settings, now};
 
 /// How many acquisitions of `hold` run concurrently.
@@ -84,8 +85,8 @@ pub(crate) struct ClientInfo<'a> {
     pub(crate) promise: Option<Promise>,
 }
 
-/// A client's promise to report a loss `validity` after the send of the last acknowledged write, and at most `guard`
-/// later.
+/// A client's promise to report a lost lock in time. The report is due `validity` after the client sent its last
+/// acknowledged write, and may be up to `guard` late.
 #[derive(Clone, Copy)]
 pub(crate) struct Promise {
     pub(crate) validity: Duration,
@@ -135,7 +136,8 @@ pub(crate) trait Held: Send + Sync + 'static {
 
 fn print(event: &Value) {
     let mut out = std::io::stdout().lock();
-    // The write fails if the harness has ended. The end of the input then ends this process.
+    // The write fails if the harness has exited. The error is ignored, because standard input is then closed too, which
+    // ends the driver.
     let _ = writeln!(out, "{event}").and_then(|()| out.flush());
 }
 
@@ -419,13 +421,14 @@ impl<C: Client> Driver<C> {
         self.client.with_owner(format!("{}-{number}", self.owner)).await
     }
 
-    /// Starts a thread that checks all locks again and again, as user code could.
+    /// Starts a thread that asks the client every `interval` whether each lock is still held, as an application could.
     fn start_checks(self: &Arc<Self>, interval: Duration) {
         let driver = Arc::clone(self);
         let runtime = tokio::runtime::Handle::current();
 
         std::thread::spawn(move || {
-            // The thread drops lost locks, and some clients then spawn a task that releases the lock.
+            // This thread needs the runtime's context, because it drops lost locks, and some clients then spawn a task
+            // that releases the lock.
             let _context = runtime.enter();
             let mut last_check = now();
             loop {

@@ -16,12 +16,12 @@ pub(crate) const LOCKS: Table = Table { name: "locks", expiry_attribute: None };
 /// The table of dynamodb-lease, which requires a time to live.
 pub(crate) const LEASES: Table = Table { name: "leases", expiry_attribute: Some("lease_expiry") };
 
-/// The default of its client that a driver replaces.
+/// Which default setting of the lock client the driver overrides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tuning {
     /// The driver replaces no default.
     Default,
-    /// Each attempt of the SDK is limited to a tenth of the lease, the time after which this crate sends another attempt.
+    /// The SDK's attempt timeout is a tenth of the lease, because dynamo-elector sends another attempt after that time.
     Timeouts,
     /// A waiting client reads the record with this period.
     Poll(Duration),
@@ -59,16 +59,18 @@ pub(crate) fn profile() -> anyhow::Result<String> {
 }
 
 impl Kind {
-    /// This crate's two layers, the other clients, and the client that `BENCH_PEER` (`name=command`) adds.
+    /// All clients to compare: dynamo-elector as an elector and as a lock, the third-party clients, and any client that
+    /// the environment variable `BENCH_PEER` adds as `name=command`.
     pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
-        // Workers take turns only at locks. Both layers share the keeper, so one layer is enough to show the keeper's
-        // processor time.
+        // The elector skips the scenarios in which workers take turns, because those apply only to locks. Electors and
+        // locks renew their leases with the same keeper, so each scenario that measures processor time runs with only
+        // one of the two.
         let elector = Self {
             without: &[Loops, Crowds, Contention, Overload, Holds, Many, Ladder],
             ..Self::this_crate("elector")?
         };
         let lock = Self { without: &[Growth], ..Self::this_crate("lock")? };
-        // With this period, a waiter acquires the lock as soon after a long hold as the other clients do by default.
+        // With this poll interval, the handoff after a long hold is as fast as with the other clients' defaults.
         let refreshing_lock = lock.tuned("refresh_every", Tuning::Poll(Duration::from_millis(800)), &[Holds]);
 
         let mut kinds = vec![elector, lock, refreshing_lock];

@@ -1,4 +1,4 @@
-//! The charts of growing numbers of locks and followers.
+//! Charts of how resource usage grows with the number of locks and of followers.
 
 use std::path::Path;
 

@@ -8,7 +8,8 @@ use dynamo_elector_rig::server::Call;
 
 use crate::peer::{Event, LeaseSettings};
 
-/// The delay that a driver is allowed, because a busy host wakes threads late.
+/// How late a driver may report a lost lock, in addition to its check intervals, because a busy host wakes threads
+/// late.
 const SLACK: Duration = Duration::from_millis(100);
 
 /// The time from an acquisition until the client reported the loss, clipped to the window of the measurement.
@@ -27,7 +28,8 @@ pub(crate) struct Claims {
     pub(crate) lost: usize,
 }
 
-/// The claims that continued after the lease had expired at the store, when another client could have acquired the lock.
+/// The claims that continued after the lease had expired at the store, when another client could have acquired the
+/// lock.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Expired {
     /// How many locks had such a claim.
@@ -117,7 +119,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
     const WINDOW: Range<u64> = 10 * SECOND..30 * SECOND;
-    /// With the allowed delay of the driver, claims may last ten seconds after a write.
+    /// With these settings, a claim counts as expired 10 s after a write: the lease, two check intervals and `SLACK`.
     const SETTINGS: LeaseSettings = LeaseSettings {
         lease: Duration::from_secs(9),
         heartbeat: Duration::from_secs(3),

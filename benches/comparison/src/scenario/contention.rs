@@ -22,9 +22,10 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 const TURNS_PER_WORKER: Amount = Amount { quick: 2, full: 100 };
 const MAX_LOOP_SECONDS: Amount = Amount { quick: 60, full: 900 };
 
-/// The loops with eight workers.
+/// The two configurations of the scenario `loops`, each with eight workers.
 pub(crate) const LOOPS: [Workers; 2] = [Workers { clients: 1, per_client: 8 }, Workers { clients: 8, per_client: 1 }];
-/// The loops with eighty workers, which saturate a small host and would slow other scenarios.
+/// The two configurations of the scenario `crowds`, each with eighty workers. They are a separate scenario because they
+/// saturate a small host and would slow other scenarios.
 pub(crate) const CROWDS: [Workers; 2] =
     [Workers { clients: 8, per_client: 10 }, Workers { clients: 80, per_client: 1 }];
 
@@ -41,12 +42,12 @@ impl Workers {
     }
 }
 
-/// Eight workers take the lock once each.
+/// The results of the scenario `contention`, in which eight workers take the lock once each.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) one_client: Once,
     pub(crate) eight_processes: Once,
-    /// This measurement and the next one have no network delay.
+    /// The two `_nearby` fields are measured without simulated latency.
     pub(crate) one_client_nearby: Once,
     pub(crate) eight_processes_nearby: Once,
 }
@@ -62,7 +63,7 @@ pub(crate) struct Once {
     pub(crate) microdollars: Summary,
 }
 
-/// Workers take the lock again and again.
+/// The results of a run in which the workers take the lock repeatedly.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Loop {
     pub(crate) clients: usize,
@@ -139,7 +140,7 @@ async fn in_a_loop(plan: &Plan, kind: &Kind, workers: Workers) -> anyhow::Result
     let network = plan.network().await?;
     let peer = Peer::start(kind, &network, LeaseSettings::DEFAULT.rarely_checked()).await?;
 
-    // Any one worker may take all the turns, so no worker stops before the measurement ends.
+    // Each worker's limit is the total number of turns, so that no worker stops before the measurement ends.
     let total_turns = workers.total() * plan.count(TURNS_PER_WORKER);
     let mark = peer.send(&format!("work loop {clients} {per_client} {HOLD_MS} {total_turns}"))?;
     let turns = peer.collect(mark, total_turns, plan.duration(MAX_LOOP_SECONDS), Event::as_turn).await?;

@@ -34,8 +34,8 @@ pub(crate) struct Measurement {
     pub(crate) failed: Vec<String>,
     /// The locks of all repetitions.
     pub(crate) locks: usize,
-    /// Seconds from the send of the last answered heartbeat until the holder was informed, for the locks of whose
-    /// loss the holder was informed.
+    /// Seconds from when the holder sent its last acknowledged heartbeat until it learned of the loss. Locks whose loss
+    /// the holder never noticed are left out.
     pub(crate) informed_after: Summary,
     /// Locks whose holder was not informed within `observed_seconds`.
     pub(crate) never_informed: usize,
@@ -52,19 +52,20 @@ pub(crate) struct Measurement {
     pub(crate) overlap_seconds: Summary,
 }
 
-/// How a client kept its promise. Delays count from the end of the validity, as the client reported it.
+/// How well a client kept its promise to report lost locks in time. Delays count from the end of the lock's validity,
+/// as the client reported that end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PromiseCheck {
     pub(crate) validity_seconds: f64,
     pub(crate) guard_ms: f64,
     /// The delay until the cancellation token fired.
     pub(crate) token_delay_ms: Summary,
-    /// The delay until a check, made every 5 ms, denied that the lock is held.
+    /// The delay until the driver, which asks the client every 5 ms, was told that the lock is no longer held.
     pub(crate) check_delay_ms: Summary,
-    /// Locks for which one of the two delays exceeded the guard.
+    /// The number of locks for which either of the two delays above exceeded `guard_ms`.
     pub(crate) after_guard: usize,
-    /// The time from the reported end of the validity until `validity_seconds` after the last answered heartbeat
-    /// had arrived.
+    /// How much earlier than required the client ended the lock's validity. The latest allowed end is
+    /// `validity_seconds` after the last acknowledged heartbeat arrived at the server.
     pub(crate) before_arrival_ms: Summary,
     /// Locks for which `before_arrival_ms` is negative: the client relied on the heartbeat for too long.
     pub(crate) relied_too_long: usize,
@@ -79,7 +80,7 @@ struct Cut {
     valid_until: Option<u64>,
     /// When the client reported the loss.
     informed: Option<u64>,
-    /// When a check first denied that the lock is held.
+    /// When the driver's periodic check first found that the lock is no longer held.
     denied: Option<u64>,
     /// When the takeover was applied.
     taken_over: u64,
@@ -172,7 +173,8 @@ async fn cut_off_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetiti
     Ok(Repetition { cuts, promise: holder.promise })
 }
 
-/// Waits until each lock has had both a reported loss and a check that denies the lock, but at most for `OBSERVATION`.
+/// Waits until the client has reported the loss of every lock, and the driver's periodic check has seen each loss too.
+/// Gives up after `OBSERVATION`.
 async fn observe_until_informed(holder: &Peer, mark: Mark) {
     let deadline = tokio::time::Instant::now() + OBSERVATION;
     let is_informed_of_all = || {
@@ -194,7 +196,7 @@ fn losses(events: &[Event]) -> HashMap<String, Loss> {
     events.iter().filter_map(loss).collect()
 }
 
-/// For each key, when a check denied that the lock is held.
+/// For each key, when the driver's periodic check found that the lock is no longer held.
 fn denials(events: &[Event]) -> HashMap<String, u64> {
     let denial = |event: &Event| match event {
         Event::Check { at, key, holds: false } => Some((key.clone(), *at)),

@@ -25,7 +25,7 @@ pub(crate) struct Measurement {
     pub(crate) writes_per_heartbeat: f64,
 }
 
-/// Delays all responses. Writes count once the client has had four leases to adapt.
+/// Delays all responses. The count of writes starts after four lease durations, so that the client has time to adapt.
 pub(crate) async fn run_slow(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement> {
     const LOCKS: usize = 1;
     const RESPONSE_DELAY: Duration = Duration::from_millis(1_500);
@@ -61,7 +61,7 @@ struct Holder {
     peer: Peer,
     settings: LeaseSettings,
     locks: usize,
-    /// The mark before the acquisitions.
+    /// The position in the driver's events just before the client acquired the locks.
     mark: Mark,
 }
 

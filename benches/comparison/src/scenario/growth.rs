@@ -19,7 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Measurement {
     pub(crate) held: Vec<Point>,
     pub(crate) followers: Vec<Point>,
-    /// The numbers that could not be measured, and their errors.
+    /// An error message for each number of locks or followers at which the measurement failed.
     pub(crate) stopped: Vec<String>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Point {
     pub(crate) cpu_percent: f64,
     /// The memory of the whole process.
     pub(crate) resident_mib: f64,
-    /// `None` for followers.
+    /// `None` if this point measures followers, which hold no locks.
     pub(crate) held: Option<Held>,
 }
 

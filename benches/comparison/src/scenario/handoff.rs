@@ -16,7 +16,7 @@ pub(crate) struct Measurement {
     /// Milliseconds from when the release was applied until the next holder was informed.
     pub(crate) gaps_ms: Vec<f64>,
     pub(crate) gap_ms: Summary,
-    /// The same gaps in measured round trips.
+    /// The same gaps, as multiples of the measured round-trip time.
     pub(crate) round_trips: Summary,
     /// Milliseconds from the request to release until the release was applied. During this time, an elector
     /// announces the handoff.

@@ -1,4 +1,5 @@
-//! A client waits from the start of a short or a long hold. Measures the handoff, and what a long wait costs.
+//! One client holds a lock for a short or a long time, while another client waits for the lock throughout. Measures how
+//! long the handoff takes, and what a long wait costs.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -89,7 +90,8 @@ fn summarize_gaps(waits: &[Wait]) -> Summary {
 }
 
 impl Pair {
-    /// Measures one wait for each hold of the group. Each hold has its own lock, and the holds begin one after the other.
+    /// Measures one wait for each hold of the group. Each hold has its own lock, and the holds begin one after the
+    /// other.
     async fn measure_waits(&self, plan: &Plan, holds: Holds) -> anyhow::Result<Vec<Wait>> {
         let Range { start: shortest, end: longest } = holds.seconds;
         let count = plan.count(holds.count);

@@ -8,9 +8,9 @@ use crate::host::cpus;
 use crate::peer::{Kind, LeaseSettings};
 
 const STEP_SECONDS: Amount = Amount { quick: 10, full: 10 };
-/// A step acquires its locks in one concurrent batch for each this many locks.
+/// A step splits its locks into batches of this size, and acquires the batches concurrently.
 const LOCKS_PER_BATCH: usize = 4_000;
-/// The load from which a resource counts as exhausted.
+/// A resource counts as exhausted at or above this utilization.
 const EXHAUSTED_PERCENT: f64 = 90.0;
 
 #[derive(Debug, Serialize, Deserialize)]

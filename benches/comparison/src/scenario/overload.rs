@@ -13,7 +13,8 @@ use super::steps::ensure_exclusive;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
 
-/// The round trip is longer than in other scenarios, so that ten times the capacity does not saturate the host.
+/// The simulated latency is higher than in other scenarios. That lowers the lock's capacity, in turns per second, so
+/// that callers at ten times the capacity do not saturate the host.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_millis(5);
 /// After this time a caller gives up.
@@ -21,15 +22,15 @@ const WAIT: Duration = Duration::from_secs(1);
 /// The first callers find an empty queue, so their turns do not count.
 const WARM_UP: Duration = Duration::from_secs(2);
 const COUNTED_SECONDS: Amount = Amount { quick: 2, full: 7 };
-/// Every caller has its answer within this time, even from a client that gives up late.
+/// Every caller has had its turn or has given up within this time, even if its client overruns `WAIT`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The rates of callers, as multiples of the capacity. One client and three clients are measured concurrently under a
-/// light load, and one after the other under the heavy load.
+/// The arrival rates of callers, as multiples of the lock's capacity. Each rate is measured with one client and with
+/// three clients. The two measurements run concurrently under a light load, and sequentially under the heavy load.
 const LIGHT_LOADS: [f64; 2] = [0.5, 2.0];
 const HEAVY_LOAD: f64 = 10.0;
 
-/// One load on one lock.
+/// The results for one arrival rate and one number of clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     /// The number of clients, each of which has a process of its own.
@@ -40,8 +41,8 @@ pub(crate) struct Load {
     pub(crate) served: usize,
     /// The turns that an ideal client would serve within the counted time.
     pub(crate) possible: usize,
-    /// The price of all requests, divided by all turns. Both include the warm-up, and the price includes the callers that
-    /// gave up.
+    /// The price of all requests, divided by all turns. Both include the warm-up, and the price includes the callers
+    /// that gave up.
     pub(crate) microdollars_per_turn: Option<f64>,
 }
 
@@ -72,8 +73,8 @@ impl Arrivals {
         (WARM_UP..WARM_UP + self.counted).contains(&turn_begins)
     }
 
-    /// The counted turns of a lock that is claimed as soon as it is free and wanted. Each turn begins with the response
-    /// to its claim.
+    /// How many turns an ideal client would serve within the counted time. Such a client claims the lock as soon as the
+    /// lock is free and a caller waits. Each turn begins with the response to its claim.
     fn possible_turns(self) -> usize {
         let claims = self.every(Self::TURN.div_f64(self.times_capacity.min(1.0)));
         claims.filter(|sent| self.is_counted(*sent + ROUND_TRIP)).count()
@@ -108,7 +109,7 @@ async fn start_warm_peer(kind: &Kind, network: &Network, number: usize) -> anyho
     Ok(peer)
 }
 
-/// Sends the callers of one load to the clients in turn, and measures how many callers get the lock.
+/// Distributes the arriving callers round-robin over the clients, and measures how many callers get the lock.
 async fn offer(peers: &[Peer], arrivals: Arrivals) -> anyhow::Result<Load> {
     let clients = peers.len();
     let times_capacity = arrivals.times_capacity;

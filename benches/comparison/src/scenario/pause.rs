@@ -1,5 +1,5 @@
-//! Stops the holder's process for two leases. Measures whether the holder claims the lock after the resume, and when the
-//! holder is informed of the loss.
+//! Suspends the holder's process for two lease durations. Measures whether the holder still believes that it holds the
+//! lock when it resumes, and when the holder is informed of the loss.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(crate) struct Measurement {
 struct Repetition {
     /// `None` if the former holder was never informed of the loss.
     informed_after_ms: Option<f64>,
-    /// `None` if the first check after the resume did not claim the lock.
+    /// How long the former holder still reported the lock as held. `None` unless it did so at its first check.
     overlap_ms: Option<f64>,
 }
 
@@ -90,8 +90,8 @@ async fn pause_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetition
     })
 }
 
-/// The time until which the holder claimed the lock after the resume: the time of the first check that denies the lock,
-/// or else `end`. `None` unless the first check after the resume claims the lock.
+/// The time until which the resumed holder still reported the lock as held: the time of the first check that found the
+/// lock lost, or else `end`. `None` unless the first check after the resume found the lock held.
 fn claim_end(events: &[Event], resumed_at: u64, end: u64) -> Option<u64> {
     let mut checks = events.iter().filter_map(|event| match event {
         Event::Check { at, holds, .. } if *at >= resumed_at => Some((*at, *holds)),

@@ -24,7 +24,7 @@ pub(crate) async fn start_holder(
     Ok(peer)
 }
 
-/// Starts a client that waits for `key`. Returns the client, and the mark from `follow`.
+/// Starts a client that waits for `key`. Returns the client, and a mark that precedes the client's `Acquired` event.
 pub(crate) async fn start_follower(
     kind: &Kind,
     network: &Network,

@@ -46,8 +46,8 @@ pub(crate) struct Options {
 /// A run that has begun.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Start {
-    /// The second for which the run was scheduled, since 1970. tokio-cron-scheduler does not report that second, so its
-    /// runs count as due in the second of their start.
+    /// The Unix time, in seconds, for which the run was scheduled. tokio-cron-scheduler does not report that time, so
+    /// its runs count as due in the second in which they start.
     pub(super) due: u64,
     /// The seconds from `due` to the start.
     pub(super) late: f64,

@@ -1,4 +1,4 @@
-//! DynamoDB, IAM, STS and SSO on a loopback port, and a home directory with AWS settings.
+//! Mocks of DynamoDB, IAM, STS and SSO on a loopback port, and a home directory with AWS settings.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -86,7 +86,7 @@ impl Aws {
         *self.service.rule.lock().unwrap() = Box::new(rule);
     }
 
-    /// Lets each request fail for which `failure` returns the code of an error.
+    /// Passes each request to `failure`. If `failure` returns an error code, the request fails with that code.
     pub fn fail(&self, failure: impl Fn(&Call) -> Option<&'static str> + Send + 'static) {
         *self.service.failure.lock().unwrap() = Box::new(failure);
     }
@@ -108,7 +108,7 @@ impl Aws {
         Iam::new(&policies)
     }
 
-    /// Denies each request that the policies of `roles` for the name `billing` do not allow.
+    /// Enforces the policies that `table policy` prints for `roles` and the name `billing`.
     pub fn assume(&self, roles: &str) {
         self.enforce(self.policies(roles, "billing"));
     }
@@ -132,8 +132,8 @@ impl Aws {
         std::mem::take(&mut self.service.calls.lock().unwrap())
     }
 
-    /// The program with an access key in its environment, and with this server as the endpoint of all AWS services. As
-    /// in a shell, `line` may begin with assignments of environment variables.
+    /// Builds a `dynamo-elector` command with an access key in its environment, and with this server as the endpoint of
+    /// all AWS services. As in a shell, `line` may begin with assignments of environment variables.
     pub fn command(&self, line: &str) -> Command {
         let mut command = program();
         command.current_dir(self.home()).env("HOME", self.home()).env("NO_PROXY", "127.0.0.1,localhost");
@@ -186,7 +186,7 @@ impl Service {
     }
 }
 
-/// The ID of the access key that signed a request. A request with a web identity has no signature, and gives `WEB`.
+/// The ID of the access key that signed a request. Returns `WEB` for a web identity request, which is unsigned.
 fn signer(request: &Request) -> &str {
     // The header begins with `AWS4-HMAC-SHA256 Credential=ID/`.
     let key_id = request.header("authorization").and_then(|header| header.split(['=', '/']).nth(1));

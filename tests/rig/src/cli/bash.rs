@@ -1,4 +1,4 @@
-//! Bash as the caller of the program, in a session of its own. This module needs util-linux and GNU's `env`.
+//! Runs `dynamo-elector` from a Bash shell that has its own session. This module needs util-linux and GNU's `env`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -27,7 +27,7 @@ pub struct Bash {
 }
 
 impl Bash {
-    /// Starts Bash with `line` in the folder of the place. In the line, `$E` is `dynamo-elector` with the place's table.
+    /// Makes Bash run `line` in the folder of `place`. In `line`, `$E` expands to `dynamo-elector --embedded locks.db`.
     pub fn start(place: &Place, caller: Caller, line: &str) -> Self {
         let shell = match caller {
             Caller::ScriptWithoutTerminal => "setsid bash -c",
@@ -63,7 +63,7 @@ impl Bash {
     pub fn wait_for_screen(&mut self, text: &str) -> String {
         let mut output = Vec::new();
         wait_for(text, || {
-            // A terminal without further output returns an error.
+            // The error is ignored, because a read from a terminal fails when there is no more output.
             _ = self.screen.read_to_end(&mut output);
             let screen = String::from_utf8_lossy(&output);
             screen.contains(text).then(|| screen.replace('\r', ""))
@@ -76,7 +76,7 @@ impl Bash {
         let mut output = Vec::new();
         let status = wait_for("the end of the shell", || {
             let status = self.process.0.try_wait().unwrap();
-            // A terminal without further output returns an error.
+            // The error is ignored, because a read from a terminal fails when there is no more output.
             _ = self.screen.read_to_end(&mut output);
             status
         });

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The endings of the names of JSON fields whose values depend on when a command runs.
+/// A JSON field whose name has one of these suffixes holds a value that depends on when the command runs.
 const TIME_SUFFIXES: [&str; 4] = ["_ago", "unix_ms", "since_ms", "next_in_ms"];
 
 /// The exit code and the output of a process.
@@ -34,7 +34,7 @@ impl Done {
         self
     }
 
-    /// The JSON document on stdout, as [`stable`] returns it.
+    /// Parses stdout as JSON, with all timestamps and ages set to 0 by [`stable`].
     #[track_caller]
     pub fn json(&self) -> Value {
         stable(&self.stdout)

@@ -88,7 +88,8 @@ impl Server {
 
     /// Sends a form, as a browser does.
     pub fn post_form(&self, path: &str, headers: &str, form: &str) -> Response {
-        // The body follows the last header. The line break that `open` appends is outside of the content length.
+        // `send` takes no body, so the form is appended to the headers. `Content-Length` excludes the line break that
+        // `open` adds after the form.
         let headers = format!("{headers}Content-Length: {}\r\n\r\n{form}", form.len());
         self.send(&format!("POST {path}"), &headers).unwrap()
     }

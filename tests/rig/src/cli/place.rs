@@ -15,17 +15,19 @@ use super::done::{Done, finish};
 use super::process::{Running, STOPPED, built_program, program_at, thread_states, wait_for, wait_until};
 use crate::simulated::support::{put, text};
 
-/// Each place holds this lock for reading. A test that needs all processors holds the lock for writing.
+/// Lets a test that needs all processors run alone. That test takes the write lock, and every other test holds a read
+/// lock through its [`Place`].
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// The timing preset of most tests. After a leader's last heartbeat, its command is dead within 2.7 s, and another
 /// process leads within 3 s.
 pub const TIMING: &str = "aggressive";
 
-/// These subcommands hold no lease, so [`TIMING`] would only let their requests time out on a busy host.
+/// The subcommands that run without [`TIMING`]. They hold no lease, so the preset's only effect would be that their
+/// requests time out on a busy host.
 const QUERIES: [&str; 6] = ["history", "jobs", "list", "shards", "status", "unlock"];
 
-/// The arguments of a command: a list of words, or a line whose words have no blanks.
+/// The arguments of a command: either a list, or a string that is split at whitespace.
 pub trait Arguments {
     fn words(&self) -> Vec<&str>;
 }
@@ -60,13 +62,13 @@ impl Arguments for Vec<&str> {
     }
 }
 
-/// A temporary folder for the table `locks.db`, and the program that runs in it.
+/// A test's temporary working directory with the table file `locks.db`, and the `dynamo-elector` binary to run there.
 pub struct Place {
     path: PathBuf,
     program: PathBuf,
     /// The value of `--timing`. With `None`, commands get no such option.
     timing: Option<&'static str>,
-    /// `None` if the folder belongs to another place.
+    /// Deletes the folder when dropped. `None` if another `Place` owns the folder.
     folder: Option<TempDir>,
     _machine: Option<RwLockReadGuard<'static, ()>>,
 }
@@ -79,7 +81,7 @@ impl Place {
         Self::create(Some(machine))
     }
 
-    /// An empty folder in which commands get no `--timing`, as queries on an operator's machine.
+    /// Creates an empty folder. Its commands run without `--timing`, just as an operator would run a query.
     pub fn without_table() -> Self {
         let mut place = Self::new();
         place.timing = None;
@@ -106,12 +108,14 @@ impl Place {
         Self { path: folder.path().to_owned(), program, timing: Some(TIMING), folder: Some(folder), _machine: machine }
     }
 
-    /// The same folder and table for another build of the program, by its absolute path. The folder lasts as long as `self`.
+    /// Returns a `Place` that shares this folder and table, but runs the binary at the absolute path `program`. The
+    /// folder exists only as long as `self`.
     pub fn with_program(&self, program: impl Into<PathBuf>) -> Self {
         Self { path: self.path.clone(), program: program.into(), timing: self.timing, folder: None, _machine: None }
     }
 
-    /// The same folder and table for processes with another timing. The folder lasts as long as `self`.
+    /// Returns a `Place` that shares this folder and table, but passes another `--timing` preset. The folder exists
+    /// only as long as `self`.
     pub fn with_timing(&self, timing: &'static str) -> Self {
         let mut place = self.with_program(&self.program);
         place.timing = Some(timing);
@@ -127,7 +131,7 @@ impl Place {
         self.path.join("locks.db")
     }
 
-    /// The program with these arguments, in this folder.
+    /// Builds a `dynamo-elector` command that runs in this folder and uses the folder's table.
     pub fn command(&self, arguments: &(impl Arguments + ?Sized)) -> Command {
         let mut command = program_at(&self.program);
         command.args(["--embedded", "locks.db"]);
@@ -154,8 +158,8 @@ impl Place {
         Running::start(self.candidate(options, script))
     }
 
-    /// Like [`supervise`](Self::supervise) while another process leads. Returns when the new candidate has reported in
-    /// the file `output` that it is waiting.
+    /// Starts a candidate like [`supervise`](Self::supervise), for an election that already has a leader. Returns when
+    /// the new candidate has reported in the file `output` that it is waiting.
     pub fn follow(&self, options: &[&str], script: &str) -> Running {
         let follower = self.logged(self.candidate(options, script));
         self.wait_for_line("output", "waiting: ");
@@ -165,7 +169,7 @@ impl Place {
     /// Starts a command whose stdout and stderr go to a new file `output`.
     pub fn logged(&self, mut command: Command) -> Running {
         let path = self.path().join("output");
-        // An earlier process may still write to the old file.
+        // The old file is removed instead of truncated, because an earlier process may still write to it.
         _ = std::fs::remove_file(&path);
         let output = File::create(path).unwrap();
 
@@ -185,7 +189,8 @@ impl Place {
             return program;
         }
 
-        // The tests may run under `nohup`, and then their children would ignore SIGHUP.
+        // `env` restores the default action of SIGHUP, because the candidate would ignore that signal if the tests run
+        // under `nohup`.
         let mut command = Command::new("env");
         command.arg("--default-signal=HUP").arg(program.get_program()).args(program.get_args());
         command.current_dir(self.path()).stdin(Stdio::null());
@@ -210,7 +215,7 @@ impl Place {
 
     /// Lets a process lead `name` as `owner`, and kills the process. The lease is not released.
     pub fn lead_and_crash(&self, name: &str, owner: &str) {
-        // A leader without a command has no guard process, which would release the lease.
+        // This uses `serve`, because `run` starts a guard process that would release the lease after the kill.
         drop(self.lead_without_command(name, owner));
     }
 
@@ -222,7 +227,7 @@ impl Place {
         leader
     }
 
-    /// Writes an item, as any other program can.
+    /// Writes an item directly to the table, as a third-party client could.
     pub async fn put(&self, item: &[(&str, AttributeValue)]) {
         put(&Embedded::open(self.file()).unwrap(), item).await;
     }
@@ -276,7 +281,7 @@ impl Place {
         is_log_unlocked && self.try_block_table(Duration::ZERO).is_ok()
     }
 
-    /// Opens the folder to all users, and copies the program to `./program`.
+    /// Makes the folder writable for all users, and copies the binary to `./program`.
     pub fn install(&self) {
         // A shell makes the copy. If this process wrote the file, a child of another test could inherit the open
         // descriptor, and the kernel refuses to execute a file that is open for writing.

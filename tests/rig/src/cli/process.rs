@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A shell script of three processes: the shell, a child, and a daemon in a session of its own. All ignore `SIGTERM`.
 pub const TREE: &str = r#"trap "" TERM; setsid sleep 1000 & sleep 1000"#;
-/// The bound of a wait for an event that happens soon on an idle host.
+/// The timeout for events that happen quickly on an idle host.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The state of a thread that a signal has stopped.
@@ -16,7 +16,7 @@ pub(super) const STOPPED: char = 'T';
 /// The state of a thread that has exited, and whose parent has not yet waited for it.
 const ZOMBIE: char = 'Z';
 
-/// The absolute path of the program of this build.
+/// The absolute path of the `dynamo-elector` binary that Cargo has built with the tests.
 pub fn built_program() -> PathBuf {
     const VARIABLE: &str = "CARGO_BIN_EXE_dynamo-elector";
 
@@ -30,7 +30,7 @@ pub fn built_program() -> PathBuf {
     path
 }
 
-/// The program of this build, without the settings of this machine.
+/// Builds a `dynamo-elector` command that inherits no AWS or `DYNAMO_ELECTOR_` settings from this machine.
 pub fn program() -> Command {
     program_at(&built_program())
 }
@@ -40,19 +40,21 @@ pub(super) fn program_at(path: &Path) -> Command {
 
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         let is_setting = name.starts_with("DYNAMO_ELECTOR_") || name.starts_with("AWS_");
-        // The gate sets `DYNAMO_ELECTOR_PORTABLE_GUARD` to run the same tests with the portable guard.
+        // `DYNAMO_ELECTOR_PORTABLE_GUARD` is kept, because CI sets it to run the same tests with the portable
+        // implementation of the guard process.
         if is_setting && name != "DYNAMO_ELECTOR_PORTABLE_GUARD" {
             command.env_remove(name);
         }
     }
 
-    // The developer's home may have a folder `.aws`.
+    // `HOME` is replaced so that the binary does not read the developer's `~/.aws`.
     command.env("HOME", "/nonexistent");
     command.env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
     command
 }
 
-/// A process that is killed when this value is dropped. The guard of `dynamo-elector` then kills the descendants.
+/// A process that is killed when this value is dropped. The guard process that `dynamo-elector` has started then kills
+/// the descendants.
 #[derive(Debug)]
 pub struct Running(pub Child);
 
@@ -109,7 +111,8 @@ pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         }
         assert!(start.elapsed() < PATIENCE, "still waiting for {what} after {PATIENCE:?}");
 
-        // `ask` may start a process. The pause grows with that cost, so that the processes under test get to run.
+        // `ask` may be expensive, for example if it starts a process. The pause grows with the time that `ask` took, so
+        // that the polling does not starve the processes under test.
         let pause = 3 * asked_at.elapsed();
         std::thread::sleep(pause.clamp(Duration::from_millis(10), Duration::from_millis(300)));
     }

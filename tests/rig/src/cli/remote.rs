@@ -1,4 +1,4 @@
-//! The table of a [`Place`] behind a network that loses messages, and processes whose wall clock steps.
+//! Serves the table of a [`Place`] over a network that loses messages, to processes whose wall clock a test can shift.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -77,7 +77,8 @@ impl Remote {
         std::fs::rename(next, self.place.path().join("clock")).unwrap();
     }
 
-    /// The program in the folder of the place, with a lease of three seconds.
+    /// Builds a `dynamo-elector` command that reaches the table through this server, with a lease of three seconds. The
+    /// command runs in the folder of `self.place`.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = program();
         command.args(["--endpoint-url", &self.server.url(), "--timing", TIMING]).args(arguments);

@@ -17,7 +17,8 @@ pub fn start_on_terminal(mut command: Command) -> (Running, File) {
     let device = || terminal.slave.try_clone().unwrap();
     command.env("TERM", "xterm").stdin(device()).stdout(device()).stderr(device());
 
-    // Reads must not block. Processes of other tests may inherit the device and keep it open after the command's exit.
+    // Reads must not block, because processes of other tests may inherit the terminal and keep it open after the
+    // command has exited.
     rustix::io::ioctl_fionbio(&terminal.master, true).unwrap();
 
     (Running::start(command), terminal.master.into())
@@ -29,7 +30,7 @@ pub fn finish_on_terminal(mut process: Running, mut terminal: &File) -> Done {
     let mut screen = Vec::new();
     let status = wait_for("the end of the program", || {
         let status = process.0.try_wait().unwrap();
-        // A terminal without further output returns an error.
+        // The error is ignored, because a read from a terminal fails when there is no more output.
         _ = terminal.read_to_end(&mut screen);
         status
     });
@@ -43,7 +44,7 @@ pub fn on_terminal(place: &Place, no_color: &str, arguments: &str, typed: &str) 
     command.env("NO_COLOR", no_color);
     let (process, mut terminal) = start_on_terminal(command);
 
-    // The command may have exited without asking a question.
+    // The write may fail, because the command may have exited without prompting for input.
     _ = writeln!(terminal, "{typed}");
     finish_on_terminal(process, &terminal)
 }

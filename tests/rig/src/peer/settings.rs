@@ -49,7 +49,8 @@ impl Settings {
         let times = [
             ("PEER_LEASE_MS", Some(self.lease)),
             ("PEER_HEARTBEAT_MS", Some(self.heartbeat)),
-            // The peers of the comparison read the first of these two names, and the interop peers read the second.
+            // The comparison's peers read the poll interval from `PEER_POLL_MS`, and the interop peers from
+            // `PEER_REFRESH_MS`.
             ("PEER_POLL_MS", self.poll),
             ("PEER_REFRESH_MS", self.poll),
             ("PEER_ATTEMPT_TIMEOUT_MS", self.attempt_timeout),

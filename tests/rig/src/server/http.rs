@@ -1,5 +1,5 @@
-//! As much of HTTP/1.1 and TLS as the SDKs of AWS need. A library would refuse to send the broken responses that tests
-//! ask for.
+//! A minimal server side of HTTP/1.1 and TLS, enough for the AWS SDKs. The module uses no HTTP library, because a
+//! library would refuse to send the malformed responses that tests need.
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -50,7 +50,8 @@ pub struct Request {
     pub body: Vec<u8>,
     /// The parsed body as it arrived, even if a handler changes `body`. `Null` if the body is not JSON.
     pub json: Value,
-    /// When the request's connection was opened, as a time of [`crate::clock::now`]. The time identifies the connection.
+    /// When the request's connection was opened, by [`crate::clock::now`]. This timestamp also identifies the
+    /// connection.
     pub connection_opened: u64,
     headers: Vec<(String, String)>,
     /// The number of bytes in the head and the body together.

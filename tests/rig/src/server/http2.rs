@@ -23,8 +23,8 @@ pub(super) fn tls() -> &'static TlsAcceptor {
     &ACCEPTOR
 }
 
-/// Passes each request of a connection to `respond`, until the client closes the connection. An error of `respond` resets
-/// only the stream of its request.
+/// Passes each request of a connection to `respond`, until the client closes the connection. An error of `respond`
+/// resets only the stream of its request.
 pub(super) async fn serve<F>(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
     respond: impl Fn(Request) -> F + Clone + Send + 'static,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 
-/// One request. Its times are those of [`crate::clock::now`].
+/// One logged request. Its timestamps come from [`crate::clock::now`].
 #[derive(Debug, Clone)]
 pub struct Call {
     pub client: usize,

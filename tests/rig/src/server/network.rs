@@ -23,7 +23,7 @@ use crate::clock::now;
 const TLS_HANDSHAKE: u8 = 22;
 /// The length of the listener's queue. Some tests open hundreds of connections at once.
 pub(super) const BACKLOG: u32 = 1_024;
-/// While the network trickles, it moves this many bytes at a time, and then waits for [`TRICKLE_PAUSE`].
+/// With [`Faults::trickles`], the network sends this many bytes at a time, and then waits for [`TRICKLE_PAUSE`].
 const TRICKLE_BYTES: usize = 100;
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -36,8 +36,8 @@ pub struct Distance {
     pub delays_handshakes: bool,
 }
 
-/// The faults of one port. The default is no faults. The connection of a lost message stays open, as behind a firewall
-/// that drops packets.
+/// The faults of one port. The default is no faults. When a message is lost, its connection stays open, as it would
+/// behind a firewall that drops packets. All timestamps come from [`now`].
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Faults {
     /// The share of requests that are lost: never applied, never answered.
@@ -46,11 +46,11 @@ pub struct Faults {
     pub response_loss: f64,
     /// Whether all requests and responses are lost. Connections are still accepted.
     pub cut: bool,
-    /// Connections that were opened before this time of [`now`] lose all requests and responses.
+    /// Connections that were opened before this timestamp lose all requests and responses.
     pub dead_before: u64,
-    /// Connections that were opened before this time of [`now`] are closed.
+    /// Connections that were opened before this timestamp are closed.
     pub closed_before: u64,
-    /// Connections that were opened before a time of [`now`] get an error for each request, which is not applied.
+    /// Makes the connections that [`Errors`] selects respond to each request with an error, without applying it.
     pub errors: Option<Errors>,
     pub resets: Resets,
     pub new_connections: NewConnections,
@@ -63,13 +63,13 @@ pub struct Faults {
 /// The error that a failing connection gives to each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Errors {
-    /// Connections that were opened before this time of [`now`] fail. `u64::MAX` makes all connections fail.
+    /// Connections that were opened before this timestamp from [`now`] fail. `u64::MAX` makes all connections fail.
     pub opened_before: u64,
     pub status: u16,
     pub code: &'static str,
 }
 
-/// When connections are reset.
+/// When connections are reset. All timestamps come from [`now`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Resets {
     #[default]
@@ -80,10 +80,10 @@ pub enum Resets {
     Within(Duration),
     /// Each request resets its connection: half of the requests before they are applied, and the others afterwards.
     InRequests,
-    /// Connections that were opened before this time of [`now`] are reset immediately.
+    /// Connections that were opened before this timestamp are reset immediately.
     OpenedBefore(u64),
-    /// Connections that were opened before this time of [`now`] are reset at their next request, as by a NAT gateway
-    /// that has dropped them from its table.
+    /// Connections that were opened before this timestamp are reset at their next request. A NAT gateway does that to
+    /// connections that it has dropped from its table.
     OnUseIfOpenedBefore(u64),
 }
 
@@ -138,7 +138,8 @@ impl Faults {
     }
 }
 
-/// Reserves an address without listening. Connections that an earlier socket has accepted there may still be open.
+/// Binds an address without listening. Sets `SO_REUSEADDR`, because connections that an earlier listener has accepted
+/// on that address may still be open.
 pub(super) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -151,7 +152,8 @@ async fn bind_again(address: SocketAddr) -> TcpSocket {
     loop {
         match bind(address) {
             Ok(socket) => return socket,
-            // A process that another test is just starting has a copy of the listener until its `exec`.
+            // The address may still be in use, because a child that another test has just forked holds a copy of the
+            // listener until it calls `exec`.
             Err(_) => sleep(Duration::from_millis(1)).await,
         }
     }

@@ -26,7 +26,7 @@ enum Outcome {
     NotApplied,
 }
 
-/// A port of a store that applies every request.
+/// Starts a server with these faults, whose handler responds to every request with success.
 fn server(faults: Faults) -> Server {
     let server = Server::with_handler(async |_| Response::new(200, RESPONSE_BODY)).open_port(FAR);
     server.set_faults(faults);

@@ -20,31 +20,31 @@ use futures::future::LocalBoxFuture;
 use super::caller::Caller;
 use super::roles::{ADMIN, CANDIDATE, LOCK_USER, OBSERVER, Role, SCHEDULER};
 
-/// A process that campaigns.
+/// Sets up a client with the IAM role of a candidate in an election.
 #[track_caller]
 pub fn candidate() -> Setup {
     Setup::new(&CANDIDATE)
 }
 
-/// A process that campaigns and runs scheduled jobs.
+/// Sets up a client with the IAM role of a candidate that also runs scheduled jobs.
 #[track_caller]
 pub fn scheduler() -> Setup {
     Setup::new(&SCHEDULER)
 }
 
-/// A process that only reads who leads.
+/// Sets up a client with the IAM role of an observer, which only reads who leads.
 #[track_caller]
 pub fn observer() -> Setup {
     Setup::new(&OBSERVER)
 }
 
-/// A process that takes locks.
+/// Sets up a client with the IAM role for acquiring locks.
 #[track_caller]
 pub fn lock_user() -> Setup {
     Setup::new(&LOCK_USER)
 }
 
-/// An administrator, who may also list all locks.
+/// Sets up a client with the IAM role of an administrator, who may also list all locks.
 #[track_caller]
 pub fn admin() -> Setup {
     Setup::new(&ADMIN)

@@ -28,7 +28,7 @@ pub const LOCK_USER: Role = Role { policies: &[include_str!("../../../../iam/loc
 pub const VIEWER: Role = Role { policies: &[include_str!("../../../../iam/viewer.json")], key: "nightly-billing" };
 pub const ADMIN: Role = Role { policies: &[include_str!("../../../../iam/admin.json")], key: "nightly-billing" };
 
-/// A process that campaigns and runs scheduled jobs.
+/// The role of a candidate that also runs scheduled jobs.
 pub const SCHEDULER: Role = Role {
     policies: &[include_str!("../../../../iam/candidate.json"), include_str!("../../../../iam/scheduler.json")],
     key: "nightly-billing",
@@ -78,7 +78,8 @@ impl Role {
     /// Checks that the policies allow all requests of the role's scenario, and that the scenario needs every grant.
     #[track_caller]
     pub fn check_scenario(&self, clients: &[Faults]) {
-        // One lock's name replaces the pattern, which would also match that lock's other keys, such as `#fence`.
+        // The pattern `reports/*` is narrowed to one lock's key, because the wildcard would also match that lock's
+        // suffixed keys, such as `#fence`, and so make their own grants look redundant.
         let exact: Vec<String> = self.policies.iter().map(|policy| policy.replace("reports/*", self.key)).collect();
         let policy = Policy::all(&exact);
         let sent: BTreeSet<Request> = clients.iter().flat_map(sent).collect();

@@ -147,8 +147,8 @@ pub fn cut(faults: &Faults) {
     faults.set(|_| Fault::LoseRequest);
 }
 
-/// Lets `fault` choose the fault of each `UpdateItem` request from its number, counted from 1. All other requests are
-/// delivered.
+/// Calls `fault` to choose the fault for each `UpdateItem` request. The argument is 1 for the first such request, 2 for
+/// the second, and so on. All other requests are delivered.
 pub fn on_updates(faults: &Faults, mut fault: impl FnMut(u32) -> Fault + Send + 'static) {
     let mut updates = 0;
     faults.set(move |call| {
@@ -222,7 +222,7 @@ pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
 
 /// Runs `work` in simulated time on a new runtime, so that no task is left over from the run of another seed.
 pub fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output {
-    // The output of a failed test ends with the seed that failed.
+    // The seed is printed so that the output of a failed test shows which seed failed.
     println!("starting seed {seed}");
 
     // The SDK jitters its retries with this generator.
@@ -252,7 +252,8 @@ where
     Client::from_conf(client.config().to_builder().http_client(between).build())
 }
 
-/// The SDK's HTTP client for [`between`], and each of its connectors. `S` is the store's HTTP client or connector.
+/// The wrapper with which [`between`] intercepts requests. It serves both as the SDK's HTTP client and as that client's
+/// connectors. `S` is the wrapped HTTP client or connector.
 struct Between<F, S> {
     forward: Arc<F>,
     store: S,
@@ -344,8 +345,8 @@ impl Write for Lines {
     }
 }
 
-/// The value of each recorded series, keyed by `name{label=value,…}` with sorted labels. Under the plain name of a
-/// histogram is the number of its observations.
+/// The value of each recorded series, keyed by `name{label=value,…}` with sorted labels. A histogram's number of
+/// observations is stored under the histogram's name, without the suffix `_count`.
 pub fn snapshot(recorder: &PrometheusRecorder) -> BTreeMap<String, f64> {
     let text = recorder.handle().render();
     let samples = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));

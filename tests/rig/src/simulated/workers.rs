@@ -11,7 +11,7 @@ use super::caller::Caller;
 use super::fixture::{TestClient, lock_user, table};
 use super::support::{sleep, slow};
 
-/// The bound of [`loops`] in milliseconds, which is ten hours of simulated time.
+/// The timeout of [`loops`] in milliseconds, which is ten hours of simulated time.
 const LONGEST_RUN: u64 = 36_000_000;
 
 /// Builds `count` clients of one table. Each of their requests takes `round_trip` milliseconds.

@@ -1,6 +1,6 @@
 //! The driver for the crate dynamodb-lease.
 
-// This project has a lock file of its own, so it includes these files instead of depending on their crates.
+// This project has its own `Cargo.lock`, so it includes these files instead of depending on their crates.
 #[path = "../../../../../tests/rig/src/clock.rs"]
 #[allow(dead_code, reason = "a driver reads only one of the clocks")]
 mod clock;
@@ -26,7 +26,8 @@ async fn main() {
     let settings = Settings::from_env();
     let client = connect(&settings).await.unwrap_or_else(|error| fail(&error));
 
-    // The client offers neither `keep` nor `notifies`: a release deletes the record, and only `is_healthy` shows a loss.
+    // The client offers neither `keep` nor `notifies`: a release deletes the record, and only `is_healthy` shows a
+    // loss.
     let info = ClientInfo { name: "dynamodb-lease", version: VERSION, offers: &[], promise: None };
     serve(info, &settings, Leases { client, settings: settings.clone() }).await;
 }
@@ -70,7 +71,7 @@ struct Leases {
 impl Client for Leases {
     type Held = Lease;
 
-    /// This client chooses the owner name itself.
+    /// Ignores `_owner`, because dynamodb-lease chooses the owner name itself.
     async fn with_owner(&self, _owner: String) -> Result<Self, String> {
         Ok(Self { client: connect(&self.settings).await?, settings: self.settings.clone() })
     }

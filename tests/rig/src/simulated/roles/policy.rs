@@ -106,7 +106,8 @@ impl Policy {
     }
 }
 
-/// Returns the fields of a JSON object. Fails if one is not `known`, because it might change the meaning of the others.
+/// Returns the fields of a JSON object. Panics at a field that is not in `known`, because an unknown field might change
+/// the meaning of the others.
 fn fields<'a>(value: &'a Value, known: &[&str]) -> &'a Map<String, Value> {
     let fields = value.as_object().expect("an object");
     let unknown: Vec<_> = fields.keys().filter(|name| !known.contains(&name.as_str())).collect();
