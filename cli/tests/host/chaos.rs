@@ -1,4 +1,4 @@
-//! Replicas whose processes are killed and stopped at random. The effects of two terms must never mix.
+//! Kills and suspends the processes of replicas at random. The journal writes of two terms must never interleave.
 //!
 //! In all chaos tests of this suite, `CHAOS_SECONDS` sets the duration and `CHAOS_SEED` chooses the faults.
 
@@ -33,7 +33,7 @@ pub(crate) fn chaos_duration(default_seconds: u64) -> Duration {
     Duration::from_secs(std::env::var("CHAOS_SECONDS").map_or(default_seconds, |text| text.parse().unwrap()))
 }
 
-/// The process of a replica that is this target, if the replica has such a process at the moment.
+/// Returns the replica's process that `target` names, if that process exists at the moment.
 fn process_of(replica: &Running, target: Target) -> Option<Pid> {
     let first_child = |parent: Pid| children(parent).first().copied();
     match target {
@@ -72,7 +72,7 @@ fn find_leader(replicas: &[Running]) -> Option<usize> {
     replicas.iter().position(|replica| !children(replica.pid()).is_empty())
 }
 
-/// Waits for new effects after the last fault, and returns the number of terms so far.
+/// Waits until a worker writes to the journal again after the last fault, and returns the number of terms so far.
 #[track_caller]
 fn wait_for_recovery(place: &Place) -> u64 {
     let before = place.effects().len();
@@ -87,7 +87,7 @@ fn effects_of_two_terms_never_mix() {
     let place = Place::new();
     let end = Instant::now() + chaos_duration(12);
 
-    // A new leader notes the leader files that it finds. Its own file does not exist yet.
+    // A new leader appends the names of all existing leader files to `stale`. Its own leader file does not exist yet.
     let on_elected = format!("ls | grep leads >> stale; {HOOK}");
     let start_replica = |index: usize| {
         let restart = ["resign", "in-place"][index % 2];

@@ -111,7 +111,7 @@ fn signal_during_start_is_not_lost() {
     }
 }
 
-/// HAProxy's image stops with SIGUSR1, and systemd's image with a real-time signal.
+/// A container image can choose its stop signal: HAProxy's image uses SIGUSR1, and systemd's uses a real-time signal.
 #[test]
 fn stop_signal_of_image_stops_in_order() {
     let image = Image::new(Root::Host);

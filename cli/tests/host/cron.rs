@@ -20,7 +20,8 @@ fn place_with_crontab(text: &str) -> Place {
 
 #[test]
 fn stopped_run_is_dead_before_the_next_one() {
-    // Each run signs the journal with its scheduled time, so that the journal treats each run as a term.
+    // Each run uses its scheduled time as its fencing token, so that the check for overlapping terms also finds
+    // overlapping runs.
     let job = "@every 1s ELECTION_FENCING_TOKEN=$(date -d $JOB_SCHEDULED_AT +%s) sh worker";
 
     for (option, reason) in [("timeout=1s", "stopped at its timeout"), ("overlap=cancel", "cancelled")] {
@@ -148,7 +149,7 @@ fn job_that_leaves_a_daemon_each_second_does_not_exhaust_the_machine() {
     let place = place_with_crontab("@every 1s echo >> ticks; setsid sleep 1000 &");
     let mut cron = place.cron(&["--timing", "economy", "--drain", "0"]);
 
-    // A single wait for 45 runs would exceed the limit of `wait_until`.
+    // A single wait for 45 runs would exceed the timeout of `wait_until`.
     for runs in [15, 30, 45] {
         wait_until("the runs", || place.lines("ticks").len() >= runs);
     }

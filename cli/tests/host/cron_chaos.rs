@@ -1,4 +1,5 @@
-//! Three replicas of `cron` are killed, frozen, replaced and reloaded. The journal of their commands judges them.
+//! Three replicas of `cron` are killed, frozen, replaced and reloaded. Their jobs log each run to a shared journal,
+//! which the test checks afterwards.
 //!
 //! Only a crash may lose or repeat one run of a job, depending on the job's `delivery` setting. One job leaves
 //! background processes, which must finish unless their leader crashes, and must never write after the next term has
@@ -27,11 +28,12 @@ enum Delivery {
     AtLeastOnce,
 }
 
-/// What the journal must show of a job.
+/// The guarantees of a job, which the test checks against the journal.
 struct Job {
     name: &'static str,
     delivery: Delivery,
-    /// The seconds between the occurrences that both crontabs have. `None` if only one crontab has the job.
+    /// The interval, in seconds, at which the job is due in both versions of the crontab. `None` if only one version
+    /// has the job.
     period: Option<i64>,
 }
 

@@ -16,8 +16,8 @@ pub(crate) fn imitate(place: &Place, behaviour: &str) -> PathBuf {
     place.path().join("darwin.so")
 }
 
-/// The job fails after 4,001 bytes of output, which `cron` writes to the hook. One hook reads them, and the other does
-/// not.
+/// The job fails after 4,001 bytes of output, which `cron` writes to the stdin of the hook `--on-failure`. The hook
+/// reads its stdin in the first case, and does not in the second.
 #[test]
 fn input_of_a_hook_does_not_block_cron_on_a_small_pipe() {
     for (hook, told) in [("cat | wc -c >> told", "4001"), ("echo unread >> told; sleep 100", "unread")] {

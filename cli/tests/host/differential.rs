@@ -30,7 +30,8 @@ struct Observed {
 fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
     let place = Place::new();
     place.write("job", script.job);
-    // The second `flock` waits for the helpers that have inherited the lock of a first `flock` in the wrapper.
+    // If the wrapper is `flock`, the script's background processes inherit its lock. The `flock` at the end of the line
+    // waits until those processes have exited.
     let line = format!("{}; echo next $?; flock lockfile true", script.call.replace("WRAP", wrapper));
     let mut shell = Bash::start(&place, caller, &format!("ulimit -c 0; {line}; exit"));
 
@@ -55,7 +56,7 @@ fn observe(script: &Script, caller: Caller, wrapper: &str) -> Observed {
         }
     }
 
-    // The terminal sends its signal before it echoes the key, so the echo has no fixed place.
+    // The terminal sends its signal before it echoes the key, so the position of the echo in the output varies.
     Observed { status, output: output.replace("^C", "").replace("^\\", ""), files }
 }
 
@@ -65,8 +66,8 @@ impl Observed {
     }
 }
 
-/// Runs a script with its reference and under `lock`, and describes each comparison that fails. `difference` is a text
-/// that only the run under `lock` must show. Without such a text, both runs must be equal.
+/// Runs a script under its reference wrapper and under `lock`, and describes each comparison that fails. `difference`
+/// is a text that only the run under `lock` must show. Without such a text, both runs must be equal.
 fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
     let mut failures = Vec::new();
     for &caller in script.callers {
@@ -121,7 +122,8 @@ fn differences_are_those_of_the_manual() {
     assert_no_failures(DIFFERENT, |difference| compare(&difference.script, Some(difference.lock_shows)));
 }
 
-/// The script's helpers still write its archive and its log when the script ends. `lock` must wait for them each time.
+/// When the script exits, its background processes are still writing the archive and the log. `lock` must wait for
+/// those processes each time.
 #[test]
 fn hundred_archives_and_logs_are_whole() {
     let job = r#"exec > >(while read -r line; do echo "$(date +%s) $line"; done > log)

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::darwin::imitate;
 use crate::support::pid_in;
 
-/// A job that survives SIGHUP, as a service does that reloads its settings.
+/// A job that survives SIGHUP, like a service that reloads its settings on that signal.
 const RELOADS: &str = "trap 'echo >> reloads' HUP; while echo >> alive; do sleep 0.05; done";
 const DIES_OF_SIGHUP: &str = "while echo >> alive; do sleep 0.05; done";
 
@@ -18,14 +18,14 @@ const DIES_OF_SIGHUP: &str = "while echo >> alive; do sleep 0.05; done";
 const INTERACTIVE_SHELL: &str = "bash --norc +o history -ic 'echo $$ > shell; sh start; true'";
 /// A shell that ignores SIGHUP, so that `run` gets only the signals that the test sends.
 const PASSIVE_SHELL: &str = "sh -c 'trap \"\" HUP; sh start; true'";
-/// `run` itself leads the session.
+/// No shell stays in the terminal, so `run` itself is the session leader.
 const NO_SHELL: &str = "sh start";
 
 /// How `run` is started.
 #[derive(Clone, Copy)]
 struct Setup<'a> {
     shell: &'a str,
-    /// The words before the program.
+    /// A prefix for the command line of `run`, such as `nohup` or a variable assignment.
     wrapper: &'a str,
     /// The options of `run`.
     options: &'a str,
@@ -38,9 +38,9 @@ impl<'a> Setup<'a> {
     }
 }
 
-/// `run` in a terminal.
+/// A `run` process and the pseudoterminal in which it runs.
 struct Session {
-    /// The process that has the other end of the terminal.
+    /// The process that holds the master side of the pseudoterminal. Killing that process closes the terminal.
     terminal: Option<Running>,
     run: Pid,
     place: Place,
@@ -102,13 +102,14 @@ impl Drop for Session {
 enum Closing {
     SignalThenClose,
     CloseThenSignal,
-    /// An editor signals the shell, which forwards the signal, and then closes the terminal.
+    /// The shell gets SIGHUP and forwards it, and then the terminal closes. An IDE closes its terminal in this way.
     SignalShellThenClose,
-    /// The kernel signals the shell, which forwards the signal.
+    /// The terminal closes, so the kernel sends SIGHUP to the shell, which forwards the signal.
     CloseUnderShell,
 }
 
-/// A round has one closing of each kind, and the rounds alternate between the guards. `CLOSINGS` sets the total number.
+/// Each round tests each kind of [`Closing`] once, and the rounds alternate between the default and the portable guard.
+/// The environment variable `CLOSINGS` sets the total number of closings.
 #[test]
 fn run_ends_in_both_orders_of_signal_and_close() {
     const ROUND: [Closing; 4] =

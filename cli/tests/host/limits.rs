@@ -28,7 +28,8 @@ fn supervisor_kills_what_a_dead_guard_has_left_without_a_new_thread() {
     outlive(&descendants(leader.pid()), || kill_process(guard_of(&leader), Signal::KILL).unwrap());
 }
 
-/// A supervisor that can't open files can't find the orphans of its dead guard. It must hold the lease until it can.
+/// A supervisor that can't open files can't search `/proc` for the orphans of its dead guard. So the supervisor must
+/// hold the lease until it can open files again.
 #[test]
 fn lease_is_held_while_no_file_can_be_opened() {
     let place = Place::new();
@@ -46,8 +47,8 @@ fn lease_is_held_while_no_file_can_be_opened() {
     place.assert_no_overlap();
 }
 
-/// The kernel kills a process that writes beyond the limit, even to a file in memory. The embedded table is a file too,
-/// so this candidate gets an endpoint that refuses connections.
+/// The kernel kills a process that writes beyond its file size limit, even to a file in memory. The embedded table is a
+/// file too, so the candidate instead uses an endpoint that refuses connections.
 #[test]
 fn limit_of_file_sizes_does_not_kill_candidate() {
     let place = Place::new();

@@ -1,7 +1,7 @@
-//! File systems that are missing, full or dead. Each test mounts them in a mount namespace of its own.
+//! File systems that are missing, full or dead (unresponsive). Each test mounts them in a mount namespace of its own.
 //!
-//! A user namespace is not enough for most of these cases: it can't unmount `/proc` or become another user, and
-//! `/dev/fuse` may be closed to it.
+//! Most of these tests need root, because a process in a user namespace can't unmount `/proc` or become another user,
+//! and may have no access to `/dev/fuse`.
 
 use std::process::{Command, Stdio};
 
@@ -22,8 +22,8 @@ const WITH_DEAD_MOUNT: &str = r#"
     dd bs=128k count=100 <&3 > requests &
     timeout -k 1 30 "$@" 3>&-; echo $? > code; kill $!"#;
 
-/// Runs a command beside a dead file system in `mount`, and returns the command's exit status. A process that reads in
-/// `mount` waits in the kernel, and can't be killed until the command has ended.
+/// Runs a command while an unresponsive file system is mounted at `mount`, and returns the command's exit status. A
+/// process that reads in `mount` blocks in the kernel, and can't be killed until the command has ended.
 #[track_caller]
 fn run_beside_dead_mount(place: &Place, command: &Command) -> i32 {
     std::fs::create_dir(place.path().join("mount")).unwrap();
@@ -31,7 +31,8 @@ fn run_beside_dead_mount(place: &Place, command: &Command) -> i32 {
     place.lines("code").first().expect(NO_FUSE).parse().unwrap()
 }
 
-/// Like [`run_beside_dead_mount`], for a script in which `"$@"` is the program with its table.
+/// Like [`run_beside_dead_mount`], but runs a shell script. In the script, `"$@"` calls `dynamo-elector` on the test's
+/// table.
 #[track_caller]
 fn run_script_beside_dead_mount(script: &str) -> i32 {
     let place = Place::new();
@@ -39,8 +40,8 @@ fn run_script_beside_dead_mount(script: &str) -> i32 {
     run_beside_dead_mount(&place, &shell)
 }
 
-/// The guard finds a daemon in `/proc`, and so does the supervisor if the guard is dead. The command has unmounted
-/// `/proc`.
+/// The guard searches `/proc` for the command's daemons, and so does the supervisor if the guard is dead. That search
+/// must still work after the command has unmounted `/proc`.
 #[test]
 #[ignore = "needs root"]
 fn daemon_dies_although_proc_is_unmounted() {
@@ -76,7 +77,8 @@ fn daemon_dies_although_proc_is_unmounted() {
 #[ignore = "needs root"]
 fn daemon_that_the_process_table_hides_dies() {
     let place = Place::new();
-    // The first argument is the program, which the script copies for the user. The other arguments are for `setpriv`.
+    // The first argument is the binary, which the script copies so that an unprivileged user can run it. The other
+    // arguments are for `setpriv`.
     let script = r#"
         mount -t proc -o hidepid=2 proc /proc && chmod 777 . && cp /bin/sh hidden && chmod 711 hidden || exit 1
         cp "$1" program && chmod 755 program || exit 1
@@ -98,7 +100,8 @@ fn daemon_that_the_process_table_hides_dies() {
     assert!(last_effect.at < deadline, "{last_effect:?} came more than a second after the kill");
 }
 
-/// The lease is held although the supervisor can't even log why, because the reader of its output has exited.
+/// The reader of the supervisor's output has exited, so the supervisor can't log why it keeps the lease. The supervisor
+/// must keep the lease anyway.
 #[test]
 #[ignore = "needs root and /dev/fuse"]
 fn lease_is_held_while_a_process_cannot_be_killed() {
@@ -110,8 +113,8 @@ fn lease_is_held_while_a_process_cannot_be_killed() {
     assert_eq!(run_script_beside_dead_mount(script), LOCK_BUSY, "the second `lock` must time out");
 }
 
-/// The forced unmount lets the process die. Meanwhile the supervisor can't log, because the command has filled the pipe
-/// of its output, and the reader of that pipe stands still.
+/// `cat` blocks on the dead mount, and can die only after the forced unmount. Meanwhile the supervisor can't log,
+/// because the command has filled their shared output pipe, which nobody reads.
 #[test]
 #[ignore = "needs root and /dev/fuse"]
 fn lease_is_released_when_the_process_is_dead_after_all() {
@@ -161,8 +164,8 @@ fn dead_mount_ends_no_term_and_delays_no_one() {
     let place = Place::new();
     std::fs::create_dir(place.path().join("mount")).unwrap();
     let run = place.command("run --name e --leader-file mount/leader -- sleep 100");
-    // Nobody answers the requests of this file system, which ends with the shell. After 5 s the script stops the
-    // leader.
+    // Nobody answers the requests to this FUSE file system, so each access blocks until the shell exits. The script
+    // stops the leader 5 s after the mount.
     let script = r#"
         "$@" & until test -e mount/leader; do sleep 0.01; done
         exec 3<> /dev/fuse && mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead mount ||

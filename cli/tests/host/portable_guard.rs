@@ -43,7 +43,8 @@ fn doctor_states_the_weaker_guarantee() {
 /// A job that ignores the signals that ask it to stop, and writes until its folder is removed.
 const STUBBORN: &str = "trap '' TERM HUP; while echo work >> log; do sleep 0.05; done";
 
-/// Starts `lock` at a terminal. Only there does the command begin in a group that another process leads.
+/// Starts `lock` at a terminal, because only at a terminal does the command start in a process group whose leader is
+/// another process.
 fn lock_at_terminal(place: &Place, stop_timeout: &str, command: &str) -> (Running, File) {
     let lock = place.command(&format!("lock k --portable-guard --stop-timeout {stop_timeout} -- {command}"));
     start_on_terminal(wrap(place, &["setsid", "--ctty"], &lock))
@@ -96,7 +97,7 @@ fn own_group_of_the_command_dies_at_the_deadline() {
 
 #[test]
 fn own_group_of_the_command_dies_after_its_guard() {
-    // The pause lets the guard report the start.
+    // The `sleep` gives the guard time to tell the supervisor that the command has started.
     let job = format!("sleep 0.3; {STUBBORN}");
     assert_own_group_dies_before_next_holder(&job, "1h", kill_guard);
 }

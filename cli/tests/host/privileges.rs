@@ -21,8 +21,8 @@ const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
 const AS_IN_DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,\
                             +setpcap,+net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap";
 
-/// The script `act`. It notes its fencing token and its user, and then writes the journal until the file `hold` is
-/// removed. At the latest, the file disappears with the test's folder.
+/// The script `act` logs its fencing token and its user id, and then writes to the journal until the file `hold` is
+/// removed. At the latest, that file is removed with the test's folder.
 const ACT: &str = r#"
     echo "$ELECTION_FENCING_TOKEN $(id -u)" >> starts
     while test -e hold; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN main" >> journal; sleep 0.02; done"#;

@@ -12,7 +12,7 @@ const RUN_PAGE: &str = include_str!("../../../docs/run.md");
 const CRON_PAGE: &str = include_str!("../../../docs/cron.md");
 const SHARDS_PAGE: &str = include_str!("../../../docs/shards.md");
 
-/// A worker of `docs/run.md`, whose sleep a test replaces with a step.
+/// An example worker in `docs/run.md`. The tests replace the worker's `sleep` statement with the code in `step`.
 struct Worker {
     file: &'static str,
     sleep: &'static str,
@@ -28,7 +28,7 @@ const PYTHON_WORKER: Worker = Worker {
 const SHELL_WORKER: Worker = Worker { file: "report.sh", sleep: "sleep 1", step: "sh step\nsh last" };
 
 impl Worker {
-    /// Starts the worker with the command line of the page.
+    /// Starts the worker with the command line that `docs/run.md` gives for it.
     fn start(&self, place: &Place, step_script: &str) -> Running {
         let recipe = block_of(RUN_PAGE, &format!("# {}", self.file));
         assert!(recipe.contains(self.sleep), "{} has no `{}`", self.file, self.sleep);
@@ -94,7 +94,8 @@ fn run_script(place: &Place, script: &str) -> Done {
     finish(shell)
 }
 
-/// Runs the first round of the wait before a migration, after the commands of `preparation`.
+/// `docs/cron.md` has a loop that waits for the end of a job's runs before a migration. Runs the shell commands in
+/// `preparation` and then one iteration of that loop, and returns whether the loop would continue.
 #[track_caller]
 fn keeps_waiting(place: &Place, preparation: &str) -> bool {
     let recipe = block_of(CRON_PAGE, "until dynamo-elector jobs");

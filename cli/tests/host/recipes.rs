@@ -52,7 +52,7 @@ fn crash(container: Container) {
 }
 
 /// Kills the command, then kills its container, and then stops a new container with `stop_signal`. Before each of these
-/// events, `wait_for_work` gets the fencing token of the term. Returns the exit code of the new container.
+/// steps, calls `wait_for_work` with the expected fencing token. Returns the exit code of the new container.
 #[track_caller]
 fn crash_twice_and_stop(image: &Image, arguments: &[&str], stop_signal: Signal, wait_for_work: impl Fn(u32)) -> i32 {
     let first = image.start(arguments);
@@ -150,7 +150,8 @@ fn container_lets_the_child_process_of_a_step_finish() {
         require('child_process').exec('echo begun >> effects; sleep 2.5 && echo finished >> effects');",
     );
     let arguments = container_arguments(&docker_instruction("CMD"));
-    // On a busy host, the image's short lease could expire during the step.
+    // The test uses the default timing, because on a busy host the short lease that `Image` sets could expire before
+    // the worker's child process has finished.
     let container = image.start(&[&["--timing", "default"], &arguments[..]].concat());
     image.place.wait_for_line("effects", "begun");
 
@@ -170,7 +171,7 @@ fn container_with_npm_start() {
     );
     let arguments = container_arguments(&["npm", "start"]);
 
-    // The exit code depends on the versions of npm and the shell.
+    // The test ignores the exit code, because it depends on the versions of npm and the shell.
     crash_twice_and_stop(&image, &arguments, Signal::TERM, prints_token(&image));
 
     image.place.wait_for_line("output", "drained");
@@ -201,7 +202,7 @@ fn nginx_behind_load_balancer() {
     image.place.write("nginx.conf", &nginx_configuration());
     // The hook removes the socket that a killed nginx leaves behind.
     let line = block("nginx -g").replace(" :4040", " 127.0.0.1:0 --on-elected 'rm -f socket'");
-    // The check of the recipe would ask port 80 of this host.
+    // The test replaces the recipe's health check, because that check would connect to port 80 of this host.
     let line = line.replace("curl -fsS http://127.0.0.1/", "test -S socket");
     assert!(!line.contains("curl"), "{line}");
     let line = format!("{line} -p . -c nginx.conf -e stderr");
@@ -218,7 +219,7 @@ fn nginx_behind_load_balancer() {
     assert_eq!(code, 0);
     image.place.wait_for_line("output", "gracefully shutting down");
 
-    // If nginx detaches instead, the log says so.
+    // If nginx runs as a daemon, the supervisor kills the background processes of nginx and logs that it has done so.
     let _detaching = image.start(&arguments(&line.replace("daemon off", "daemon on")));
     image.place.wait_for_line("output", "nginx has ended, and its background processes were killed");
 }

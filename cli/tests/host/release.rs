@@ -1,4 +1,5 @@
-//! After a supervisor was killed, its guards release the lease: soon, and never while a process of the term lives.
+//! After a supervisor was killed, its guards release the lease promptly, but never while a process of the term is
+//! alive.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ fn start_leader(place: &Place, options: &[&str]) -> Running {
     leader
 }
 
-/// Starts a leader, and waits until its first check runs. The check takes so many seconds.
+/// Starts a leader whose health check sleeps for `seconds`, and waits until the first check has started.
 fn start_leader_with_slow_check(place: &Place, seconds: u32) -> Running {
     let check = format!("echo >> checks; sleep {seconds}");
     let leader = start_leader(place, &["--check", &check, "--check-every", "100ms", "--check-timeout", "1h"]);
@@ -92,7 +93,7 @@ fn stopped_leader_keeps_its_lease() {
     place.suspend(&leader);
     assert_lease_stays_held(&place);
 
-    // The guard lives until the hard limit of the lease, so it is still there to release.
+    // The guard of a suspended leader exits only when the lease is about to expire, so it can still release the lease.
     leader.signal(Signal::KILL);
     wait_for_release(&place);
 }

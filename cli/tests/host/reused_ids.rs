@@ -10,8 +10,8 @@ use crate::support::wrap;
 
 const BOTH_GUARDS: [&[&str]; 2] = [&[], &["--portable-guard"]];
 
-/// A command that exits after a line on the pipe `end`. Its child leaves the process group after a line on the pipe
-/// `leave`.
+/// A command that exits when it reads a line from the named pipe `end`. Its child leaves the process group when it
+/// reads a line from the named pipe `leave`.
 const COMMAND: &str = "(read line < leave; exec setsid sleep 1000) & echo $PPID $$ > ids; read line < end";
 
 /// The start of each scenario's script. It starts `lock`, and defines the functions of a scenario.
@@ -39,8 +39,8 @@ reuse() {
 }
 "#;
 
-/// The end of each scenario's script. It notes the signal of which each unrelated process dies. That signal is the
-/// script's own SIGUSR1, unless the product has killed the process before.
+/// The end of each scenario's script. It records which signal has killed each process with a reused id. That signal is
+/// the script's own SIGUSR1, unless `dynamo-elector` has killed the process first.
 const REPORT: &str = r#"
 for id in "${unrelated[@]}"; do kill -USR1 $id; wait $id; kill -l $? >> signals; done
 "#;
@@ -90,7 +90,8 @@ fn guard_spares_the_id_of_a_killed_supervisor() {
     }
 }
 
-/// The portable guard has no such guarantee, because it learns of an empty group only by probing.
+/// This test omits the portable guard, because that guard learns only by polling that a process group is empty, and so
+/// can't give this guarantee.
 #[test]
 fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspended() {
     let scenario = "
@@ -107,11 +108,12 @@ fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspende
     assert_eq!(signals_after(scenario, &[]), ["USR1"]);
 }
 
-/// At a terminal, a command can have processes in two groups. One group's id is free for reuse while the other group
-/// keeps the lock.
+/// At a terminal, a command can have processes in two process groups. One group's id can become free for reuse while
+/// `lock` still waits for the processes of the other group.
 #[test]
 fn portable_guard_and_supervisor_spare_the_id_of_the_group_that_has_ended_first() {
-    // The command stays in the terminal's group, or leaves it. `free_id` is the id that then has no group.
+    // With `env` the command stays in the terminal's foreground process group, and with `setsid` it leaves that group.
+    // `free_id` is the id that no process group uses after the command has exited.
     for (wrapper, free_id) in [("env", "$command"), ("setsid", "$(cat leader)")] {
         for victim in ["$guard", "$supervisor"] {
             let place = Place::new();
@@ -119,7 +121,7 @@ fn portable_guard_and_supervisor_spare_the_id_of_the_group_that_has_ended_first(
             let mut lock = place.command("lock k --portable-guard --stop-timeout 1h");
             lock.args(["--", wrapper, "sh", "-c", &job]);
 
-            // The pause lets the guard probe the groups.
+            // `sleep 1` gives the guard time to check which process groups still exist.
             let scenario = format!(
                 "echo > end
                 wait_until_gone $command

@@ -31,7 +31,7 @@ fn wait_for_work(place: &Place, files: &[String]) {
     }
 }
 
-/// Whether `shards e` reports trouble with this text.
+/// Whether the command `shards e` exits with status 1, which indicates a problem, and prints `text`.
 fn reports_trouble(place: &Place, text: &str) -> bool {
     let status = place.run("shards e");
     status.code == 1 && status.stdout.contains(text)
@@ -47,8 +47,8 @@ fn effects_of_two_owners_never_mix() {
     let seed = chaos_seed();
     let mut rng = Rng::with_seed(seed);
     let place = Place::new();
-    // A command that restarts in place keeps its fencing token, so each execution signs the journal with its start
-    // time.
+    // A command that restarts in place keeps its fencing token. So each execution writes its start time into its
+    // journal lines, which lets the test tell the executions apart.
     let worker = WORKER.replace("$WHO", "$START").replace("journal", "journal-$ELECTION_SHARD").replace("0.02", "0.05");
     let worker = format!("export START=$(date +%s%N); {worker}");
     let options = ["--shards", &SHARDS.to_string(), "--rebalance-delay", "500ms", "--stop-timeout", "300ms"];
@@ -101,7 +101,7 @@ fn assert_no_executions_overlap(place: &Place, journal: &str) {
     println!("{journal}: {owners} owners, {} effects, longest gap {longest_gap:.1?}", effects.len());
 }
 
-/// The consumer of `docs/shards.md`, whose members all print to the file `items`.
+/// Runs the example consumer of `docs/shards.md`. All members of the group print to the file `items`.
 struct Recipe {
     place: Place,
 }
@@ -131,7 +131,7 @@ impl Recipe {
         self.place.lines("items").iter().filter_map(|line| line.strip_prefix(&prefix)?.parse().ok()).collect()
     }
 
-    /// Waits until the members have these shares, and each shard has then processed two more items.
+    /// Waits until each member runs as many shards as `shares` says, and each shard has then processed two more items.
     #[track_caller]
     fn wait_for_progress(&self, members: &[&Running], shares: &[usize]) {
         wait_for_shares(members, shares);

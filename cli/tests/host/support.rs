@@ -18,15 +18,15 @@ pub(crate) const PROGRAM_FAILED: i32 = 125;
 pub(crate) const ENDED_BY_SIGQUIT: i32 = 128 + 3;
 pub(crate) const ENDED_BY_SIGTERM: i32 = 128 + 15;
 
-/// A command that consists of the words of `wrapper`, followed by the words of `inner`. It runs in the folder of the
-/// place, and does not get the environment that was set on `inner`.
+/// Returns a command that runs `wrapper` with the command line of `inner` as further arguments. The command runs in the
+/// test's folder, and does not get the environment that was set on `inner`.
 pub(crate) fn wrap(place: &Place, wrapper: &[&str], inner: &Command) -> Command {
     let mut command = Command::new(wrapper[0]);
     command.args(&wrapper[1..]).arg(inner.get_program()).args(inner.get_args()).current_dir(place.path());
     command
 }
 
-/// Runs a shell script in the folder of the place. The script must succeed.
+/// Runs a shell script in the test's folder. The script must succeed.
 #[track_caller]
 pub(crate) fn run_script(place: &Place, script: &str) {
     let status = Command::new("sh").args(["-c", script]).current_dir(place.path()).status().unwrap();

@@ -1,4 +1,4 @@
-//! Processes that stand still for longer than a lease.
+//! Processes that are suspended or blocked for longer than a lease.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -29,7 +29,8 @@ fn command_does_not_start_after_its_lease() {
     old_leader.signal(Signal::CONT);
     std::thread::sleep(Duration::from_millis(500));
 
-    // The first command may have started in time if its guard was faster than this test, but never after the second.
+    // The old leader's command may have started before the test suspended its guard. But that command must never start
+    // after the new leader's command.
     assert_eq!(place.lines("starts").last().unwrap(), "2");
 }
 
@@ -42,7 +43,8 @@ fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     place.wait_for_line("alive", "");
 
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
-    // Signals that arrive before the leader runs again count as one, so no fixed number is enough on a busy machine.
+    // The kernel merges signals that arrive before the leader is scheduled again. So on a busy machine, no fixed number
+    // of signals is sure to fill the guard's socket.
     wait_until("the end of the leader", || {
         // The leader may have ended since the last attempt.
         _ = kill_process(leader.pid(), Signal::USR1);
@@ -58,14 +60,14 @@ fn command_goes_on_after_its_reader_was_suspended() {
     let place = Place::new();
     let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
     let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
-    // The supervisor resumes its whole process group, so that group must not have the suspended processes of other
-    // tests.
+    // The supervisor gets a process group of its own, because it sends SIGCONT to its whole group, and would otherwise
+    // resume processes that other tests have suspended.
     command.stderr(Stdio::piped()).process_group(0);
     let supervisor = Running::start(command);
     wait_until("the command", || place.lines("alive").len() > 5);
 
-    // The supervisor logs a line for each signal. The command writes whole blocks, so the pipe has room for a few
-    // lines.
+    // The supervisor logs a line for each signal. The command writes whole blocks, which leaves room for a few lines in
+    // the pipe, so it takes many signals to block the log.
     for _ in 0..100 {
         supervisor.signal(Signal::TSTP);
         std::thread::sleep(Duration::from_millis(10));
@@ -93,7 +95,7 @@ fn job_that_was_killed_at_its_deadline_is_reported() {
     assert_eq!(place.lines("started").len(), 1);
 }
 
-/// The id of the thread that renews the lease. No other thread has the same name as the main thread.
+/// The id of the thread that renews the lease. It is the only thread that shares the main thread's name.
 fn keeper_thread(supervisor: &Running) -> String {
     let main_thread = supervisor.pid().to_string();
     let threads = std::fs::read_dir(format!("/proc/{main_thread}/task")).unwrap();

@@ -15,7 +15,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_dynamo-elector");
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
 
-/// A terminal with an interactive shell, in which `$E` is `dynamo-elector` with the place's table. The terminal's
+/// A terminal with an interactive shell, in which `$E` calls `dynamo-elector` on the test's table. The terminal's
 /// output goes to the file `screen`.
 struct Terminal {
     script: Running,
@@ -45,7 +45,8 @@ impl Terminal {
     }
 }
 
-/// The command reads `ready`, and afterwards the shell reads `hello`. So each of them has had the terminal.
+/// The test types `ready` for the command, and later `hello` for the shell. That both words are read proves that the
+/// command gets the terminal, and that the shell gets it back.
 #[test]
 fn ctrl_c_runs_handler_of_command_and_ends_program() {
     let place = Place::new();
@@ -86,7 +87,8 @@ fn ctrl_c_ends_program_even_if_its_command_was_faster() {
     assert_eq!(place.lines("started").len(), 1, "the command must not be restarted");
 }
 
-/// A suspended command would stand still while its lease is renewed. `rest_of_line` follows the call of `lock`.
+/// Ctrl-Z must not suspend the command, because the supervisor would keep renewing the lease while no work is done.
+/// `rest_of_line` is appended to the command line of `lock`.
 #[track_caller]
 fn assert_ctrl_z_does_not_suspend(rest_of_line: &str) {
     let place = Place::new();
@@ -130,8 +132,8 @@ fn background_job_leaves_terminal_to_shell() {
     wait_until("the shell", || place.lines("log") == ["1", "hello"]);
 }
 
-/// Each process of a chain starts its successor and ends, so it is gone before a guard without privileges could kill
-/// it.
+/// Each process of a chain forks its successor and exits. So a process is gone before an unprivileged guard can find it
+/// and kill it by its id.
 #[test]
 fn processes_that_fork_without_end_are_killed_without_privileges() {
     const CHAINS: usize = 40;
@@ -176,7 +178,7 @@ fn command_reads_from_terminal() {
     assert_reads_hello("read word; test -t 0 && echo got $word; exit 6", "");
 }
 
-/// Programs read a password in this way, for example.
+/// Programs open `/dev/tty` although their stdin is redirected, for example to read a password.
 #[test]
 fn command_with_other_stdin_reads_from_terminal() {
     assert_reads_hello("read word < /dev/tty; echo got $word; exit 6", "< /dev/null");

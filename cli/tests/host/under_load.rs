@@ -12,15 +12,16 @@ use crate::support::wrap;
 const SUPERVISORS: usize = 50;
 const BUSY_THREADS: usize = 12;
 
-/// Starts `run` in a session of its own, as a service has, because the kernel shares the processors between sessions.
+/// Starts `run` in a session of its own, like a system service, because the kernel's scheduler divides CPU time between
+/// sessions.
 fn start_in_own_session(place: &Place) -> Running {
     let mut command = wrap(place, &["setsid"], &place.command(&["run", "--name", "e", "--", "sh", "-c", TREE]));
     command.stderr(Stdio::null());
     Running::start(command)
 }
 
-/// The elector drops the work of a term at the hard limit. On a busy machine, that moment can come after a guard has
-/// died and before the guard's orphans have.
+/// When the lease is about to expire, the elector drops the future that supervises the command. On a busy machine, that
+/// can happen after a guard has died, but while the guard's orphans are still alive.
 #[test]
 fn no_process_survives_on_a_busy_machine() {
     let (_machine, places) = Place::alone(SUPERVISORS);

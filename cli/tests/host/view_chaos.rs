@@ -1,5 +1,6 @@
-//! Workers are killed and cut off from the table, and viewers are suspended and cut off. Each statement of each view is
-//! compared with the workers' journal.
+//! Checks that the *views* of an election, such as `status`, `top` and the web pages, report nothing false. Workers are
+//! killed and partitioned from the table, and the processes that show the views are suspended and partitioned.
+//! Everything that a view reports is compared with the workers' journal.
 
 mod statements;
 mod truth;
@@ -57,7 +58,7 @@ impl Experiment {
         self.aws.command(&format!("--endpoint-url {} --timing aggressive {line}", network.url()))
     }
 
-    /// Opens another port of the table, which can be cut off without the other ports.
+    /// Serves the table on another port, so that the test can partition one process without affecting the others.
     fn new_network(&self) -> Server {
         self.table.open_port(Distance { round_trip: Duration::from_millis(20), ..Distance::default() })
     }
@@ -80,7 +81,7 @@ impl Experiment {
         Running::start(command)
     }
 
-    /// Runs two replicas and disturbs their leader again and again. The experiment ends with this function.
+    /// Runs two replicas and repeatedly injects faults into their leader. Ends the experiment after `duration`.
     fn disturb_workers(&self, mut rng: Rng, duration: Duration) {
         let networks = [self.new_network(), self.new_network()];
         let end = Instant::now() + duration;
@@ -183,7 +184,7 @@ impl Experiment {
         });
     }
 
-    /// `watch` prints only changes, so its last line keeps making a claim until the next line.
+    /// `watch` prints only changes, so its latest line must stay true until it prints the next line.
     fn follow_watch(&self, rng: Rng) {
         let network = self.new_network();
         let watch = self.aws.table.logged(self.command(&network, "watch e --json"));

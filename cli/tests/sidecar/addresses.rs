@@ -12,7 +12,8 @@ fn tcp_address(replica: &Serving) -> &str {
     address
 }
 
-/// A server that ends removes its socket, and a server that starts replaces a stale socket. Neither removes another file.
+/// A server that ends removes its socket, and a server that starts replaces a stale socket. Neither removes another
+/// file.
 #[test]
 fn file_in_the_place_of_the_socket_is_kept() {
     let place = Place::new();

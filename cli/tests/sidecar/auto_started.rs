@@ -40,8 +40,8 @@ impl Sidecar {
     }
 }
 
-/// The test renews no lease, like a process that hangs. Each lease but `hung` lacks one of the conditions for outlasting
-/// the hang, and is named for the difference.
+/// The test renews no lease, like a client that hangs. Only the lease `hung` meets all conditions under which the
+/// sidecar keeps a lease without renewals. Each other lease violates one condition, which its name indicates.
 #[test]
 fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let place = Place::with_table();
@@ -52,13 +52,13 @@ fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let (hung, _hung_connection) = sidecar.post("/v1/locks?name=hung&settle=0");
     let _open_connections = [
         sidecar.post("/v1/locks?name=ttl&settle=0&ttl=10"),
-        // Only `settle` ties a lease to its connection.
+        // The sidecar ties a lease to its connection only if the request has the parameter `settle`.
         sidecar.post("/v1/locks?name=untied"),
         sidecar.post("/v1/terms?name=term&settle=0&wait=10"),
         dismissed.post("/v1/locks?name=dismissed&settle=0"),
     ];
     let _shared_connection = shared.server.open("POST /v1/locks?name=shared&settle=0", "").unwrap();
-    // A client dismisses its sidecar by closing the sidecar's stdin.
+    // A client tells its sidecar to shut down by closing the sidecar's stdin.
     drop(dismissed.process.0.stdin.take());
     drop(sidecar.post("/v1/locks?name=closed&settle=0"));
 

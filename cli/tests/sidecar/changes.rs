@@ -13,7 +13,7 @@ use crate::support::assert_status;
 fn resumed_stream_has_each_change_once() {
     const ELECTIONS: usize = 12;
     const EVENTS_PER_CONNECTION: usize = 7;
-    /// The events `elected`, `demoted` and `released`.
+    /// Each term has the events `elected`, `demoted` and `released`.
     const EVENTS_PER_TERM: u64 = 3;
     let place = Place::new();
     let names: Vec<String> = (0..ELECTIONS).map(|number| format!("shard-{number}")).collect();
@@ -57,7 +57,7 @@ fn resumed_stream_has_each_change_once() {
     assert!(epochs.iter().all(|epoch| *epoch >= EVENTS_PER_TERM), "each election must have had a term: {epochs:?}");
 }
 
-/// Lets the process lead each election once per round. Leaves the process paused in all elections.
+/// Lets `replica` lead each election once per round. Afterwards `replica` is paused in all elections.
 fn run_terms(replica: &Serving, names: &[String], rounds: u32) {
     for round in 0..rounds {
         if round > 0 {
@@ -76,7 +76,7 @@ fn run_terms(replica: &Serving, names: &[String], rounds: u32) {
     }
 }
 
-/// The position after the latest change.
+/// The position in the stream of changes that follows the latest change.
 fn latest_position(replica: &Serving) -> String {
     replica.server.get("/v1/changes").json()["next"].as_str().unwrap().to_owned()
 }
@@ -85,7 +85,7 @@ fn latest_position(replica: &Serving) -> String {
 fn position_of_an_earlier_process_is_noticed() {
     let place = Place::new();
     let replica = place.serve("a", &["--name", "jobs"]);
-    // The second part of a position identifies the process.
+    // The part of a position after the hyphen identifies the server process that issued the position.
     let foreign_position = "1-00000000";
 
     let mut events = replica.server.events("/v1/events", Some(foreign_position));

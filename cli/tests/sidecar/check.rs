@@ -1,4 +1,4 @@
-//! `serve --check`: a sidecar leads only for a program that works.
+//! With `serve --check`, a sidecar leads only while its application passes the health check.
 
 use std::time::Instant;
 
@@ -35,7 +35,7 @@ fn lead_moves_from_a_dead_program_to_a_healthy_one() {
     one.wait_for_status("/leader", 200);
     assert_status(&one.server.get("/readyz"), 200);
 
-    // The second sidecar takes over only after the last promise of the first sidecar.
+    // The second sidecar must not lead until the `valid_for_ms` of the first sidecar's last response has passed.
     pass_check(&place, "two");
     fail_check(&place, "one");
     let mut promised_until = Instant::now();

@@ -1,4 +1,4 @@
-//! Locks that `serve --for-clients` holds for single clients.
+//! Locks that `serve --for-clients` holds on behalf of individual clients.
 
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,7 @@ fn first_request_gets_the_lock_of_a_long_dead_sidecar() {
     let one = sidecar(&place, "one");
     let first = Lease::take(&one.server, TRY_LOCK);
     one.signal(Signal::KILL);
-    // The verification lasts until the lease has expired.
+    // `status --verify` returns only when the lease has expired.
     place.run("status customer/1 --verify").ends_with(1);
 
     let two = sidecar(&place, "two");
@@ -83,7 +83,7 @@ fn client_that_asks_again_gets_a_dead_holders_lock_with_a_long_lease() {
     let one = sidecar(&place, "one");
     put_lock_of_dead_holder(&place, "customer/1", "20s");
 
-    // The lease is longer than the sidecar lets one request last.
+    // The dead holder's lease is longer than the sidecar's time limit for a request, so the first request is refused.
     let refused = one.server.post(TRY_LOCK);
     assert_status(&refused, 409);
     assert_eq!(refused.json()["may_be_dead"], true, "{refused:?}");
@@ -94,7 +94,8 @@ fn client_that_asks_again_gets_a_dead_holders_lock_with_a_long_lease() {
     assert_eq!(two.server.post(TRY_LOCK).json()["may_be_dead"], false);
 }
 
-/// `tests/behaviour/lock/ways_to_acquire.rs` checks the same for the library, and also varies the round trip and faults.
+/// `tests/behaviour/lock/ways_to_acquire.rs` checks the same property for the library, and also varies the network
+/// latency and injects faults.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn free_lock_is_granted_and_busy_is_said_only_of_a_held_one() {
@@ -226,7 +227,7 @@ fn promise_never_outlasts_the_lease_in_a_table_that_stalls() {
     assert_status(&refused, 503);
     assert_eq!(refused.header("retry-after"), Some("1"), "{refused:?}");
 
-    // The sidecar recovers with the table.
+    // The sidecar grants locks again once the table responds.
     drop(stall);
     Lease::take(&one.server, WAIT_FOR_LOCK);
 }
@@ -284,7 +285,7 @@ fn crowd_for_one_name_is_limited_and_delays_no_other_client() {
     assert_contains(&refused.body, "1024");
     assert_eq!(metric(&one.server, r#"sidecar_client_failures_total{kind="refused"}"#), 1.0);
 
-    // The sidecar still serves a client with another name, and the holder.
+    // The sidecar still grants a lock with another name, and still renews the holder's lease.
     Lease::take(&one.server, "/v1/locks?name=other&wait=5s");
     assert_eq!(lease.renew(), Renewal::Renewed);
 }

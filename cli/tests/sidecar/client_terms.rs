@@ -1,4 +1,4 @@
-//! Terms that `serve --for-clients` wins for single clients.
+//! Terms that `serve --for-clients` wins on behalf of individual clients.
 
 use std::time::{Duration, Instant};
 
@@ -168,8 +168,8 @@ fn unused_elections_make_room_for_new_ones() {
     }
 }
 
-/// After a term, a candidate usually waits so that other machines can go first. If the sidecar did that between its own
-/// clients, five such waits would outlast the clients' requests, and `Lease::take` would fail.
+/// After its term, a candidate usually delays its next campaign so that other machines can win. If the sidecar did that
+/// between the terms of its own clients, five such delays would make a request time out, and `Lease::take` would fail.
 #[test]
 fn waiting_client_does_not_let_others_go_first_for_its_sibling() {
     const WAITERS: u32 = 5;

@@ -70,8 +70,8 @@ impl Lease {
     }
 
     /// Renews the lease until it is lost, and ignores each request to stop. Meanwhile a client of the sidecar `rival`
-    /// waits for the same name at `path`. Checks that the rival gets its lease only after every promise is over, and with
-    /// a larger fencing token. Returns whether this client was asked to stop.
+    /// waits for the same name at `path`. Checks that the rival gets its lease only after `promised_until`, and with a
+    /// larger fencing token. Returns whether this client was asked to stop.
     pub(crate) fn renew_until_taken_over(mut self, rival: &Server, path: &str) -> bool {
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| {

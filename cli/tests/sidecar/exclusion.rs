@@ -26,9 +26,9 @@ struct Observations {
 
 /// Requests `/leader` every 10 ms until `done` is cancelled.
 ///
-/// A client can't know when exactly a server has read its lease, but each response gives two certain times. The process
-/// was elected before the client received the response. The client may rely on the response until `valid_for_ms` after
-/// it sent the request.
+/// A client can't know when exactly the server has checked its lease, but each response gives two bounds. The server
+/// was elected before the client received the response. And the client may rely on the response until `valid_for_ms`
+/// after it sent the request.
 fn observe(holder: usize, server: &Server, done: &CancellationToken) -> Observations {
     let mut observations = Observations::default();
     while !done.is_cancelled() {
@@ -53,7 +53,7 @@ fn start_replica(place: &Place, owner: &str) -> Serving {
     place.serve(owner, &["--name", "jobs", "--drain", "300ms"])
 }
 
-/// Lets a term last for a while. Returns the positions of the leader and of the follower.
+/// Sleeps for [`TERM`], and then returns the indices of the leader and of the follower.
 fn roles_after_a_term(replicas: &[Serving; 2]) -> (usize, usize) {
     thread::sleep(TERM);
     let leads = |replica: &Serving| replica.server.send("GET /leader", "").is_ok_and(|response| response.status == 200);
@@ -88,7 +88,7 @@ fn at_most_one_process_says_that_it_leads() {
 
     let done = CancellationToken::new();
     let [first, second] = thread::scope(|scope| {
-        // The guard also ends the clients if the test panics.
+        // The drop guard cancels `done`, so the client threads end even if the test panics.
         let observing = done.drop_guard_ref();
         let first = scope.spawn(|| observe(0, &servers[0], &done));
         let second = scope.spawn(|| observe(1, &servers[1], &done));
@@ -111,7 +111,8 @@ fn at_most_one_process_says_that_it_leads() {
 fn stopped_process_does_not_answer_for_its_old_term() {
     const LONGER_THAN_THE_LEASE: Duration = Duration::from_millis(3_200);
     let place = Place::new();
-    // The server may respond before or after the keeper has noticed the end, so the test tries several processes.
+    // A server may respond before or after the thread that renews its lease has noticed the expiry, so the test tries
+    // several processes.
     let replicas = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| {
         let replica = place.serve(name, &["--name", name]);
         replica.wait_for_status("/leader", 200);

@@ -45,7 +45,7 @@ fn lock_waits_for_a_holder_and_takes_over_from_a_dead_one() {
     assert_eq!(place.state("customer/7"), "released");
     place.wait_for_line("waiter", "charging with fencing token 2");
 
-    // The lease of the dead holder outlasts one request, so the example must ask again.
+    // The dead holder's lease is longer than the time limit of one request, so the example must retry.
     let record = [("key", "customer/7"), ("ownerName", "dead"), ("leaseDuration", "20s"), ("recordVersionNumber", "v")];
     tokio::runtime::Runtime::new().unwrap().block_on(place.put_texts(&record));
     let mut successor = start_example(&place, "one", "lock", "successor");

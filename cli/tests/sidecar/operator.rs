@@ -1,4 +1,5 @@
-//! The requests below `/v1/operator`, which concern a whole election. Any process accepts them.
+//! The requests below `/v1/operator`, which concern a whole election. A server accepts them even if it is no candidate
+//! in that election.
 
 use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::{Place, Serving, wait_for, wait_until};

@@ -1,4 +1,4 @@
-//! Pages as a browser gets them, and requests that another page could make the browser send.
+//! The web pages as a browser receives them, and their protection against cross-site requests.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::support::assert_status;
 
 /// The page of the election `jobs/eu`.
 const ELECTION_PAGE: &str = "/ui/election?name=jobs%2Feu";
-/// The header that a browser sends with a form of the same server.
+/// The header that a browser sends when it submits a form to the server that has served the form.
 const SAME_ORIGIN: &str = "Sec-Fetch-Site: same-origin\r\n";
 /// The options that enable the forms. [`place_with_api_token`] writes the file.
 const WITH_FORMS: &[&str] = &["--api-token-file", "token"];
@@ -307,7 +307,8 @@ fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
         assert_status(&server.post_form(&format!("/ui/{form}"), SAME_ORIGIN, &fields), 303);
         page_with(&server, &path, OUTCOME);
 
-        // After this time the page shows a read from after the pause. That read must not remove the outcome.
+        // After 2 s, the page is based on a read of the table that is newer than the pause. The page must still show
+        // the outcome of the request.
         std::thread::sleep(Duration::from_secs(2));
         assert_contains(server.get(&path).body, OUTCOME);
 
@@ -336,7 +337,7 @@ fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
     assert_contains(troubles, "jobs?name=nightly");
     assert_contains(between(&page, "id=\"row-nightly\"", "</th>"), "mark bad");
     assert_contains(between(&page, "<details id=\"free\">", "</details>"), "a-lock");
-    // A search unfolds the free locks.
+    // A search expands the section with the free locks.
     assert_contains(server.get("/ui/?search=lock").body, "<details id=\"free\" open>");
 }
 

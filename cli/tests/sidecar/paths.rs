@@ -1,4 +1,4 @@
-//! Each path, for each role and each method.
+//! Checks the response of each HTTP path, for each role of the server and each HTTP method.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Place, Serving, wait_for, wait_until};
@@ -147,7 +147,8 @@ fn several_elections_need_a_name() {
     assert_eq!(replica.server.get("/v1/elections").json()["elections"].as_array().unwrap().len(), 2);
 }
 
-/// Clients of `/` lead if they read their own name, and a pod keeps its name when its sidecar restarts.
+/// A client of `GET /` acts as the leader if the response has its pod's name. A pod keeps its name when its sidecar
+/// restarts, so the new sidecar must not report that name for the old sidecar's term.
 #[test]
 fn restarted_process_does_not_report_the_term_of_its_namesake() {
     let place = Place::new();

@@ -1,8 +1,8 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
-//! Each test uses the program and lists what it finds, one fact per line. The lists in `cli/tests/data/released` are the
-//! facts that these tests found in the [`RELEASES`]. A new release adds its lists from `target/tmp`, without the lines
-//! that depend on timing.
+//! Each test uses the program and lists what it finds, one fact per line. The lists in `cli/tests/data/released` are
+//! the facts that these tests found in the [`RELEASES`]. A new release adds its lists from `target/tmp`, without the
+//! lines that depend on timing.
 
 mod clients;
 mod cron;
@@ -20,7 +20,8 @@ use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_un
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// The releases that have the command line, the oldest first. Each has a table in `tests/data/released`.
+/// The commits of the releases that include the command-line program, the oldest first. `tests/data/released` has a
+/// table that each release has written.
 const RELEASES: &[&str] =
     &["1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f"];
 
@@ -133,16 +134,17 @@ impl Facts {
         }
     }
 
-    /// Adds the spellings of a flag, and its variable, default and possible values. `entry` has the words of its help.
+    /// Adds the spellings of a flag, and its environment variable, default and possible values. `entry` is the flag's
+    /// help text, split into words.
     fn add_flag(&mut self, verbs: &str, entry: &[&str]) {
-        // The notes are listed under the long spelling, which comes last.
+        // The variable, default and possible values are recorded under the flag's long spelling, which comes last.
         let mut name = "ARGUMENT";
         for spelling in entry.iter().take_while(|word| word.starts_with('-')) {
             name = spelling.trim_end_matches([',', '.']);
             self.add(format!("{verbs}{name}"));
         }
 
-        // A note looks like `[env: NAME=]` or `[possible values: go, java]`.
+        // The help has notes in brackets, such as `[env: NAME=]` or `[possible values: go, java]`.
         for after_bracket in entry.join(" ").split('[').skip(1) {
             let note = after_bracket.split([']', '=']).next().unwrap();
             let Some((kind, values)) = note.split_once(": ") else { continue };
@@ -152,7 +154,7 @@ impl Facts {
         }
     }
 
-    /// Checks that the test has found each fact of a released list. Also saves today's list for the next release.
+    /// Checks that the test has found each fact of a released list. Also saves this build's list for the next release.
     #[track_caller]
     fn assert_has_released(&self, list: &str) {
         self.save(list);
@@ -163,7 +165,8 @@ impl Facts {
         assert!(missing.is_empty(), "released in {list}, and now gone or changed: {missing:#?}");
     }
 
-    /// A field that was `null` in the release may have any value, so a fact may continue with a type, field or element.
+    /// Whether this build has the fact `released`. A field that was `null` in the release may now have any value, so a
+    /// fact also matches if it appends a type, a field or an array element to `released`.
     fn has(&self, released: &str) -> bool {
         let mut continuations = self.0.iter().filter_map(|fact| fact.strip_prefix(released));
         continuations.any(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
@@ -188,7 +191,7 @@ fn released_data() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released")
 }
 
-/// The program with JSON output, on the table in `folder`.
+/// Returns a command that runs `dynamo-elector` with JSON output on the table in `folder`.
 fn command(folder: &Path, line: &str) -> Command {
     let mut command = program();
     command.current_dir(folder).env("DYNAMO_ELECTOR_EMBEDDED", "locks.db").env("DYNAMO_ELECTOR_JSON", "true");
@@ -211,8 +214,8 @@ fn stored_table(release: &str) -> Place {
     place
 }
 
-/// Starts a leader and the holder of a lock. The holders in the stored tables are dead, so without these processes `list`
-/// would show no leader.
+/// Starts a leader and the holder of a lock. The holders in the stored tables are dead, so without these processes
+/// `list` would show no leader.
 fn start_living_holders(place: &Place) -> [Running; 2] {
     let start_holder = |line: &str, name: &str| {
         let mut holder = command(place.path(), line);

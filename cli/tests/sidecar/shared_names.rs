@@ -1,4 +1,4 @@
-//! The keys of `lock --once` outlast every other use of their name.
+//! A lock's record keeps the keys of `lock --once`, even if elections, other holders or operators use the same name.
 
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::checks::case;
@@ -20,7 +20,7 @@ fn run_once(place: &Place, key: &str) {
 enum Use {
     /// A client takes and releases a lease at this path of a sidecar.
     Client(&'static str),
-    /// This command line leads until the test stops it.
+    /// A process with this command line leads an election of that name until the test stops the process.
     Leader(&'static str),
     /// These command lines run one after the other. `NAME` stands for the name.
     Commands(&'static [&'static str]),
@@ -36,7 +36,7 @@ fn use_name(place: &Place, usage: Use) {
             place.write("crontab", "@yearly true");
             let mut leader = place.logged(place.command(&format!("--owner leader {line} --name {NAME}")));
             wait_until("the term", || place.run(&format!("is-leader {NAME} --owner leader")).code == 0);
-            // The key also counts during the term.
+            // `lock --once` must skip the command for this key even while the leader holds the name.
             run_once(place, "v41");
             leader.signal(Signal::TERM);
             leader.code();

@@ -1,4 +1,4 @@
-//! A wait, however short, gets each lock that a try gets.
+//! A request with a timeout, however short, acquires every lock that a request without waiting (`--try`) would acquire.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use dynamo_elector_rig::server::{Faults, Server};
 use crate::support::{put_lock_of_dead_holder, wait_until_ready};
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(100);
-/// These waits end during the read of the record, during the claim, and after both.
+/// With the simulated latency, these timeouts expire during the read of the lock's record, during the write that claims
+/// the lock, or after both.
 const WAITS_MS: [u32; 7] = [0, 1, 50, 150, 250, 350, 700];
 
 /// A table behind a slow network.
@@ -35,8 +36,8 @@ impl DistantTable {
         command
     }
 
-    /// Calls `take_and_release` with a name and a wait: for a lock without a record, for a released lock, and for a lock
-    /// whose holder is dead. The different waits run concurrently.
+    /// For each timeout in [`WAITS_MS`], calls `take_and_release` three times: for a lock without a record, for a
+    /// released lock, and for a lock whose holder is dead. The timeouts are tested concurrently.
     fn for_each_lock(&self, take_and_release: &(impl Fn(&str, u32) + Sync)) {
         std::thread::scope(|scope| {
             for wait_ms in WAITS_MS {

@@ -15,7 +15,7 @@ pub(crate) fn wait_until_ready(server: &Server) {
     wait_until("a ready server", || server.send("GET /readyz", "").is_ok_and(|response| response.status == 200));
 }
 
-/// The end of a response's promise: a client may act until `valid_for_ms` after it has sent the request.
+/// Returns the time until which a response allows the client to act, which is `valid_for_ms` after `sent_at`.
 #[track_caller]
 pub(crate) fn end_of_promise(sent_at: Instant, response: &Response) -> Instant {
     sent_at + Duration::from_millis(response.json()["valid_for_ms"].as_u64().unwrap())

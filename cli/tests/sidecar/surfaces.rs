@@ -1,4 +1,5 @@
-//! An operator's request must end alike on each surface: the command line, the HTTP API, the pages and `top`.
+//! An operator's request must have the same outcome on each surface: the command line, the HTTP API, the web pages and
+//! `top`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -164,8 +165,8 @@ fn each_request_has_the_same_outcome_on_every_surface() {
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-/// The processes of one case. Each check sends the request through one surface. If the surface does not show the expected
-/// outcome and message, the check returns what the surface has shown.
+/// The processes of one case. Each check sends the request through one surface. If the surface does not show the
+/// expected outcome and message, the check returns what the surface has shown.
 struct Trial {
     case: Case,
     holder: Option<Running>,
@@ -182,7 +183,7 @@ impl Trial {
 
         let line = match case.situation {
             Situation::Standby | Situation::Alone => "run e -- sh work",
-            // `serve` has no guard that would release its lease.
+            // This case uses `serve`, because `serve` has no guard that would release the lease after the kill.
             Situation::DeadLeader => "serve e --listen unix:leader --on-elected echo>>started",
             Situation::PlainLock => "lock e -- sh work",
             Situation::LongDrain => "run e --stop-timeout 10m -- sh stubborn",
@@ -200,8 +201,8 @@ impl Trial {
         Self { case, holder: Some(holder), _standby: standby, place }
     }
 
-    /// Each check calls this only when its surface is ready, because the pages and `top` offer no handoff once the lease
-    /// has expired.
+    /// Each check calls this only when its surface is ready, because the pages and `top` offer no handoff once the
+    /// lease has expired.
     fn kill_leader_if_case_needs_it(&mut self) {
         if self.case.situation == Situation::DeadLeader {
             self.holder = None;
@@ -307,7 +308,7 @@ impl Screen {
         let mut cells = [[' '; 100]; 25];
         let mut row = 0;
         let mut column = 0;
-        // An escape sequence ends with a letter, and text may follow. The sequence `ROW;COLUMNH` moves the cursor.
+        // An escape sequence ends with a letter, and text may follow. `{row};{column}H` moves the cursor.
         for part in String::from_utf8_lossy(&self.output).split("\x1b[").skip(1) {
             let Some(letter) = part.find(|character: char| character.is_ascii_alphabetic()) else { break };
             let (sequence, text) = part.split_at(letter + 1);

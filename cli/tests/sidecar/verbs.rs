@@ -31,7 +31,7 @@ fn verbs_need_the_token() {
     }
     assert_eq!(replica.server.get("/leader").status, 200, "a refused request has ended the term");
 
-    // An editor may save the API token `ab` with a byte order mark.
+    // A text editor may save the file with a byte order mark. Each of these contents encodes the API token `ab`.
     for (encoding, content) in [
         ("UTF-8", &b"\xef\xbb\xbfab\r\n"[..]),
         ("UTF-16LE", b"\xff\xfea\0b\0\r\0\n\0"),
@@ -74,7 +74,8 @@ fn large_requests_are_refused() {
     let post = |headers: &str| replica.server.send("POST /v1/resume", headers);
 
     assert_status(&post("Content-Length: 5000\r\n").unwrap(), 413);
-    // The server does not read the rest, so the client may see the end of the connection before the response.
+    // The server stops reading when the headers exceed its limit, so the connection may close before the client has
+    // read the response.
     for headers in [format!("X-Large: {}\r\n", "x".repeat(20_000)), "X-Many: x\r\n".repeat(100)] {
         assert_matches!(post(&headers).map(|response| response.status), Ok(431) | Err(_));
     }

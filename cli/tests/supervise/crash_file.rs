@@ -1,4 +1,5 @@
-//! `--crash-file` with real processes. The lease lasts 30 s, so a process that leads sooner has not waited for its expiry.
+//! `--crash-file` with real processes. The lease lasts 30 s, so a process that leads sooner has not waited for its
+//! expiry.
 
 use std::fs::File;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -36,7 +37,7 @@ impl Host {
         self.start(owner, crash_file, "run e", WORK)
     }
 
-    /// The process logs to the file `output`. Only the verb `run` gets the script.
+    /// Starts a process that logs to the file `output`. `script` is used only if the verb is `run`.
     fn start(&self, owner: &str, crash_file: &str, verb: &str, script: &str) -> Running {
         let line = format!("--lease 30s --owner {owner} {verb} --crash-file {}", self.file(crash_file).display());
         let mut command = self.place.command(&line);
@@ -46,7 +47,8 @@ impl Host {
         self.place.logged(command)
     }
 
-    /// Checks that exactly these owners have started their work, and that the last owner has not waited for a lease.
+    /// Checks that exactly these owners have started their work, and that the last owner has not waited for the
+    /// previous lease to expire.
     #[track_caller]
     fn assert_leaders(&self, owners: &[&str]) {
         let began = Instant::now();
@@ -57,7 +59,8 @@ impl Host {
     }
 }
 
-/// Kills a program as the kernel ends a container, so that no guard is left to release the lease.
+/// Kills a program and all its descendants, as the kernel does when a container ends, so that no guard is left to
+/// release the lease.
 fn crash(mut program: Running) {
     program.signal(Signal::STOP);
     let processes = descendants(program.pid());
@@ -119,11 +122,12 @@ fn nothing_is_released_while_the_holder_lives() {
     assert_rival_waits("a");
     assert_contains(output(&host.place), "another process has the crash file");
 
-    // No process has locked a copy, whether the copy has another name or replaces the holder's file.
+    // The holder's file lock does not cover a copy of the crash file, whether the copy has another name or replaces the
+    // original. Even so, a rival must not release the lease.
     std::fs::copy(host.file("a"), host.file("copy")).unwrap();
     std::fs::copy(host.file("a"), host.file("replacement")).unwrap();
     std::fs::rename(host.file("replacement"), host.file("a")).unwrap();
-    // The second rival with each file finds what the first rival has left.
+    // Each file is used twice, so that the second rival reads what the first rival has left in the file.
     for crash_file in ["copy", "copy", "a", "a"] {
         assert_rival_waits(crash_file);
     }
@@ -162,7 +166,8 @@ fn process_in_a_crash_loop_leaves_the_lead_to_a_healthy_one() {
     let healthy = host.run("healthy", "b");
     host.place.wait_for_line("output", "waiting: second leads");
 
-    // The healthy process is suspended, so the restarted process would win if it claimed right after its release.
+    // The healthy process is suspended, so the restarted process would win if it claimed the lease immediately after
+    // releasing its predecessor's lease.
     host.place.suspend(&healthy);
     crash(second);
     let _third = host.run("third", "a");

@@ -1,4 +1,4 @@
-//! The crash file as a `File` of the library, in processes that share one open file.
+//! Tests the library's crash file when it is passed as an open `File` that several processes have inherited.
 //!
 //! Each test starts this test program again as its workers. A worker's lease lasts 10 minutes, so the next worker leads
 //! during the test only if it releases that lease.
@@ -84,8 +84,8 @@ impl Parent {
         Self { place: Place::with_table(), file }
     }
 
-    /// Starts the current test as a worker, and checks whether the worker `leads` or `follows`. Dropping the result kills
-    /// the worker.
+    /// Starts the current test as a worker, and checks whether the worker `leads` or `follows`. Dropping the result
+    /// kills the worker.
     #[track_caller]
     fn start_worker(&self, name: &str, expected_role: &str) -> Running {
         let mut command = Command::new(std::env::current_exe().unwrap());

@@ -1,4 +1,4 @@
-//! The jobs of a crontab, as commands.
+//! `cron` runs the jobs of a crontab as supervised commands.
 
 use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::{Place, wait_until};
@@ -43,8 +43,9 @@ fn bad_file_gets_all_its_errors_before_any_campaign() {
 
 #[test]
 fn run_has_variables_and_a_failure_is_retried_within_the_term() {
-    // `cat` ends only if the job's stdin does. The fifth field counts the variables `A` of the job's parent. The last
-    // field is what remains of the run's ID without the job's name and time.
+    // `cat` returns only if the job's stdin reaches end of file. The fifth word that the job prints is 0 unless the
+    // variable `A` is also set in the job's parent process. The last word is the run's ID with the job's name and
+    // scheduled time removed, followed by a dot.
     let crontab = "A='b '\n#: name=j retry=1:0s\n@every 1s cat; printf \
         \"$JOB_ATTEMPT $A$JOB_NAME $ELECTION_FENCING_TOKEN $(grep -zc ^A= /proc/$PPID/environ) ${JOB_RUN_ID#j@$JOB_SCHEDULED_AT}.\"; exit 3";
 
@@ -56,7 +57,7 @@ fn run_has_variables_and_a_failure_is_retried_within_the_term() {
 
 #[test]
 fn output_is_json_or_raw() {
-    // This shell prints its arguments.
+    // With `/bin/echo` as the shell, the job's output is the arguments that `cron` passes to the shell.
     let crontab = "SHELL=/bin/echo\n#: name=j\n@every 1s \"hello\"";
     let (json_place, _json_cron) = start_cron(crontab, &["--log-format=json"]);
     let (raw_place, _raw_cron) = start_cron(crontab, &["--raw-output"]);

@@ -35,7 +35,7 @@ fn write_crontab(place: &Place, times: &str) {
 
 /// Starts `cron` with paused jobs, which keep their spares. Also returns the processes that wait to become commands.
 fn start_with_spares() -> (Place, Running, Vec<Pid>) {
-    // The jobs get their times only when they are paused, so that none of them runs.
+    // The jobs start as `@manually` and get a schedule only after they are paused, so that none of them runs.
     let place = Place::new();
     write_crontab(&place, "@manually");
     let cron = place.cron(&[]);
@@ -62,7 +62,8 @@ fn assert_no_command_has_run(place: &Place) {
     assert!(runs.is_empty(), "the command of a paused job has run: {runs:?}");
 }
 
-/// Resumes all jobs, and checks the variables and the output of each job's first run. Returns the processes of those runs.
+/// Resumes all jobs, and checks the variables and the output of each job's first run. Returns the processes of those
+/// runs.
 fn resume_and_check_runs(place: &Place) -> HashSet<Pid> {
     for_each_job(place, async |admin, job| assert!(admin.resume(job).await.unwrap(), "{job} was not paused"));
 
@@ -90,7 +91,8 @@ fn run_uses_its_spare_and_has_its_own_variables() {
 fn run_whose_spare_was_killed_starts_anew() {
     let (place, cron, parked) = start_with_spares();
     let guards = children(cron.pid());
-    // Until a guard has replaced its stdin, it keeps the pipe of its child open.
+    // A guard keeps its child's pipe open until the guard has replaced its own stdin with a socket. The test waits for
+    // that, so that killing the child closes the pipe.
     let stdin = |pid: &Pid| std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap();
     wait_until("the guards", || guards.iter().all(|pid| stdin(pid).to_string_lossy().starts_with("socket:")));
 
@@ -109,7 +111,7 @@ fn no_spare_outlives_a_graceful_stop() {
     let processes = descendants(cron.pid());
     let slow_guard = processes[0];
 
-    // A slow guard delays the exit, but not the release.
+    // A slow guard delays the exit of `cron`, but not the release of the lease.
     kill_process(slow_guard, Signal::STOP).unwrap();
     cron.signal(Signal::TERM);
     wait_until("the release", || place.state("e") == "released");

@@ -51,7 +51,8 @@ fn background_work_is_stopped_at_the_timeout_and_that_is_told() {
     assert_eq!(report, "timed-out|j|web-1||1|its background processes were stopped at its timeout|working+");
 }
 
-/// The job's timeout ends the background work, or a signal ends the leader.
+/// The background work is killed at the job's timeout in the first case, and because a signal ends the leader in the
+/// other cases.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn background_work_that_is_killed_shows_as_stopped_and_is_told() {
@@ -145,7 +146,7 @@ fn last_job_can_be_commented_out_and_the_zone_of_the_process_gets_a_warning() {
     place.write("crontab", "# 0 2 * * * true");
     assert_contains(place.run("cron crontab --dry-run").ok().stdout, "warning: crontab: there are no jobs");
 
-    // The times stay in UTC, because only the crontab can set their zone.
+    // The schedule stays in UTC despite these environment variables, because only the crontab can set the time zone.
     place.write("crontab", "0 2 * * * true");
     let advice = "write CRON_TZ=Asia/Tokyo";
     for variable in ["TZ", "CRON_TZ"] {

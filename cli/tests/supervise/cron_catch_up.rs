@@ -63,7 +63,7 @@ fn job_is_overdue_behind_a_slow_catch_up_and_then_loses_nothing() {
     place.wait_for_line("held", "");
     sleep(PERIOD * 3);
 
-    // `ScheduledJobLate` fires once this gauge is five minutes old.
+    // The alert `ScheduledJobLate` fires once the timestamp in this gauge is five minutes in the past.
     let held_run = *due_seconds(&place).last().unwrap();
     assert_eq!(next_run_gauge(&scheduler), held_run + 2);
     assert_eq!(job(&place)["condition"], "overdue");

@@ -12,7 +12,7 @@ use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, start_cron, wai
 
 /// A job whose runs show that the leader has had time to start other jobs.
 const CLOCK: &str = "#: name=clock\n@every 1s echo >> ticks";
-/// The six fields of a time and a year that no test reaches.
+/// A cron expression that is never due during a test: midnight on 1 January 2099.
 const FAR_FUTURE: &str = "0 0 0 1 1 * 2099";
 const RENAME_WARNING: &str = "is treated as a rename of a removed job";
 
@@ -133,7 +133,8 @@ fn inherited_pause_is_trouble_until_an_operator_confirms_it() {
     place.run("jobs e list").ok();
 }
 
-/// The leader can't guess which line is which, because both lines have the same times, or both get new times.
+/// The leader can't match the edited lines to the old lines, because both lines have the same schedule, or both get a
+/// new schedule.
 #[test]
 fn lines_that_are_edited_together_do_not_run_beside_themselves() {
     let line =

@@ -17,8 +17,8 @@ fn only_the_command_has_the_command_in_its_arguments() {
     let line = place.wait_for_line("log", " 2 two words");
     let script = parse_pid(line.split(' ').next().unwrap());
 
-    // A child of the script has the script's arguments until it becomes `sleep`. So this looks only at the program's own
-    // processes, which it starts as `/proc/self/exe`.
+    // A forked child of the script has the script's arguments until it executes `sleep`. So the test checks only the
+    // processes of `dynamo-elector` itself, which are started as `/proc/self/exe`.
     for arguments in descendants(cron.pid()).into_iter().map(command_line) {
         if arguments.contains("/proc/self/exe") {
             assert_lacks(arguments, "backup-script");
@@ -74,7 +74,8 @@ fn no_spare_starts_under_a_tight_limit_on_processes() {
     let line = |job| format!("@every 1s echo $(grep -c 'is_parked.:true' /proc/$PPID/cmdline) >> log # {job}\n");
     place.write("crontab", &(0..JOBS).map(line).collect::<String>());
 
-    // If all threads of the machine belong to this user, the limit allows 500 more.
+    // The limit is 500 above the number of threads on the machine, so `cron` can start processes even if all those
+    // threads belong to this user.
     let load = std::fs::read_to_string("/proc/loadavg").unwrap();
     let threads: u32 = load.split([' ', '/']).nth(4).unwrap().parse().unwrap();
     let limit = threads + 500;

@@ -37,7 +37,7 @@ fn failure_is_told_if_the_response_is_lost_and_the_term_ends() {
     place.run("jobs e trigger j --wait").ends_with(1);
     assert_eq!(place.wait_for_line("reports", "failed"), "failed|j|web-1|7|1|exit code 7|broken+");
 
-    // The next term, which the successful run proves, does not report the failure again.
+    // The next term must not report the failure again. A successful run proves that the next term has begun.
     remote.rule(|_| Fate::Delivered);
     reload(place, &cron, "#: name=j\n@manually true");
     place.run("jobs e trigger j --wait").ok();
@@ -46,7 +46,8 @@ fn failure_is_told_if_the_response_is_lost_and_the_term_ends() {
     assert_eq!(place.lines("reports").len(), 1);
 }
 
-/// DynamoDB returns the record with each refused condition, and this job's name contains the error code `ExpiredToken`.
+/// When a conditional write fails, DynamoDB's error response includes the record. This job's name contains
+/// `ExpiredToken`, which the client must not mistake for the response's error code.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn job_named_like_an_error_code_survives_twenty_handoffs() {
@@ -109,8 +110,8 @@ fn step_of_the_clock_neither_starts_nor_stops_a_job() {
     }
 }
 
-/// The first leader uses the table's file directly, because the embedded engine has no clock that could contradict the
-/// leader's clock.
+/// The first leader's clock is an hour ahead. That leader opens the table's file directly, because the embedded engine
+/// reports no server time that would reveal the wrong clock.
 #[test]
 fn record_from_the_future_is_trouble() {
     let remote = Remote::start();

@@ -9,14 +9,15 @@ use crate::support::output;
 /// A script that waits until the test creates the file `go`.
 pub(crate) const UNTIL_GO: &str = "until test -e go; do sleep 0.05; done";
 
-/// A hook for `--on-failure` that adds a line to the file `reports`. The last field of the line is the hook's stdin, which
-/// has the job's last output, with `+` for each line break.
+/// A hook for `--on-failure` that adds a line to the file `reports`. The last field of the line is the hook's stdin,
+/// which has the job's last output, with `+` for each line break.
 pub(crate) const REPORT_FAILURE: &str =
     r#"echo "$JOB_FAILURE|$JOB_NAME|$JOB_HOST|$JOB_EXIT_CODE|$JOB_ATTEMPT|$JOB_REASON|$(tr '\n' +)" >> reports"#;
 
 /// Starts `cron` as the host `web-1` in a new folder, which also has the rig's [`WORKER`] as the script `worker`.
 ///
-/// Unless `options` sets a timing, the lease is short, so that the leader sees an operator's request within three seconds.
+/// Unless `options` sets a timing, the lease is short, so that the leader sees an operator's request within three
+/// seconds.
 pub(crate) fn start_cron(crontab: &str, options: &[&str]) -> (Place, Running) {
     let place = Place::new();
     place.write("crontab", crontab);

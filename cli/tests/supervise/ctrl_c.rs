@@ -15,9 +15,9 @@ const CTRL_Z_WARNING: &str = "Pressing Ctrl-Z again within 5 s terminates the co
 /// Runs until the file `finish` exists. The first `sleep` gives the guard time to report the start of the command.
 const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
 
-/// Runs the script `job` under `verb`, and calls `check` when the job is ready: once below a calling script, and once below
-/// an interactive shell. The file `pid` has the program's process ID. If the shell continues after the program, it adds
-/// `next` and the program's exit status to the file `log`.
+/// Runs the script `job` under `verb`, and calls `check` when the job is ready. Does so twice: from a shell script, and
+/// from an interactive shell. The file `pid` has the process ID of `dynamo-elector`. If the shell continues after that
+/// process has ended, the shell appends `next` and the exit status to the file `log`.
 fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
     for caller in [Caller::ScriptAtTerminal, Caller::Prompt] {
         let _case = case!(verb, caller);
@@ -32,7 +32,7 @@ fn at_terminals(verb: &str, job: &str, check: impl Fn(&Place, &mut Bash)) {
     }
 }
 
-/// Runs the script `job` under `verb` below an interactive shell, and waits until the job is ready.
+/// Runs the script `job` under `verb` from an interactive shell, and waits until the job is ready.
 fn start_at_prompt(place: &Place, verb: &str, job: &str) -> Bash {
     place.write("job", job);
     let shell = Bash::start(place, Caller::Prompt, &format!("$E {verb} -- sh job; echo next $? >> log"));
@@ -83,7 +83,8 @@ fn calling_script_stops_during_the_wait() {
     }
 }
 
-/// With this stop timeout, a stop would kill the command immediately.
+/// The stop timeout is 0 s, so `lock` would kill the command immediately if it treated a key press as a request to
+/// stop.
 #[test]
 fn command_of_lock_survives_each_key_that_it_handles() {
     let job = format!("ulimit -c 0; trap 'echo >> keys' INT QUIT; {WORK}; exit 0");
@@ -123,7 +124,7 @@ fn sigint_of_a_process_stops_the_command_also_at_a_terminal() {
     });
 }
 
-/// With its input redirected, the command does not get the terminal from the portable guard.
+/// The second case redirects stdin, because the portable guard then does not give the terminal to the command.
 #[test]
 fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
     let job = format!("trap 'echo >> keys' INT; trap 'echo stopped >> log; exit 0' TERM; {WORK}");
@@ -135,7 +136,7 @@ fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
 
         shell.type_keys(CTRL_Z);
         place.wait_for_line("errors", "Ctrl-Z again");
-        // A quicker second press would count as a repetition of the first press.
+        // Without this pause, `lock` would count the two presses of Ctrl-Z as one.
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(place.lines("log"), ["ready"], "{verb}");
 
@@ -168,7 +169,7 @@ fn terminal_answers_ctrl_z_once_wherever_the_output_goes() {
     }
 }
 
-/// An editor sends `SIGTSTP` to its own process group when it is asked to suspend itself.
+/// The job imitates a text editor, which suspends itself by sending `SIGTSTP` to its own process group.
 #[test]
 fn sigtstp_of_a_process_stops_nothing() {
     let job = format!("for round in 1 2 3; do sleep 0.2; kill -TSTP 0; done; {WORK}");

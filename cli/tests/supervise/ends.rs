@@ -10,7 +10,7 @@ use crate::support::{parse_pid, through_shell, with_script, wrapped};
 
 const GUARD_NAME: &str = "elector-guard\n";
 
-/// The name of a process with a line break, or an empty text if the process has ended.
+/// Returns the name of a process, followed by a newline. Returns an empty string if the process has ended.
 fn process_name(pid: Pid) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default()
 }
@@ -38,7 +38,7 @@ fn processes_of_stopped_supervisor_die_before_next_term() {
     place.assert_takeover();
 }
 
-/// Only the leader loses the table, so the follower takes over as soon as the lease allows.
+/// Only the leader is partitioned from the table, so the follower takes over as soon as the lease has expired.
 #[test]
 fn processes_of_partitioned_supervisor_die_before_next_term() {
     let remote = Remote::start();
@@ -120,8 +120,8 @@ fn terminated_supervisor_stops_command_and_then_releases() {
     assert_eq!(leader.code(), exit::BY_SIGKILL);
 }
 
-/// Each process starts two more processes and ends. To protect the host, the forking also stops at a limit, and when the
-/// test's folder is gone.
+/// Each process starts two more processes and ends. To protect the host, the forking also stops at a limit, and when
+/// the test's folder is gone.
 #[test]
 fn processes_that_fork_without_end_are_killed() {
     const LIMIT: usize = 3_000;
@@ -163,8 +163,8 @@ fn guard_has_another_name() {
     assert_eq!(process_name(leader.pid()), "dynamo-elector\n");
 }
 
-/// The entry point of a container starts a helper, and then becomes the supervisor. When the guard dies, the supervisor
-/// kills the command's processes, but not the helper.
+/// Like the entry point of a container, a script starts a helper and then calls `exec` to become the supervisor. When
+/// the guard dies, the supervisor kills the command's processes, but not the helper.
 #[test]
 fn processes_from_before_are_spared() {
     let place = Place::new();

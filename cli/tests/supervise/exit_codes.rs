@@ -1,4 +1,5 @@
-//! The exit status and the message report what has happened. What can't work is refused before the campaign.
+//! The exit status and the error message report what has happened. A command or option that can't work is refused
+//! before the campaign.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -63,7 +64,8 @@ fn stopped_job_is_no_success_but_stopped_service_is() {
 #[test]
 fn job_that_is_reported_as_stopped_has_got_the_signal() {
     let place = Place::new();
-    // If the leader first announced its handoff, the job would finish during that time without a signal.
+    // The job takes only 4 s. If the leader announced its handoff before it signalled the job, the job would finish
+    // during the announcement and never get the signal.
     let job = "trap 'echo signalled; exit 0' TERM; echo started; for i in $(seq 40); do sleep 0.1; done";
     let mut program = start(&place, &format!("{RUN_JOB} --timing economy"), job);
 
@@ -174,7 +176,8 @@ fn systemd_accepts_clean_stop_and_restarts_after_any_code() {
         assert_eq!(setting("SuccessExitStatus"), Some(program.code().to_string().as_str()));
     }
 
-    // A table that does not exist yet gives the same exit status as a wrong setting, so no status may prevent a restart.
+    // A table that does not exist yet gives the same exit status as a wrong setting, so no status may prevent a
+    // restart.
     assert_eq!(setting("Restart"), Some("always"));
     assert_eq!(setting("RestartPreventExitStatus"), None);
     assert_eq!(setting("StartLimitIntervalSec"), Some("0"));

@@ -1,4 +1,4 @@
-//! The files that show a term, hooks, and health checks.
+//! Tests of `--token-file` and `--leader-file`, of hooks, and of health checks.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -36,7 +36,7 @@ fn file_names(place: &Place) -> Vec<String> {
 fn files_exist_while_command_runs() {
     let place = Place::new();
     let run = format!("run --name e --on-success exit {}", FILE_OPTIONS.join(" "));
-    // The path in the variable must also work in another directory.
+    // The path in `ELECTION_TOKEN_FILE` must stay valid after the command has changed its working directory.
     let script = r#"cd /; cat "$ELECTION_TOKEN_FILE"; test -f "${ELECTION_TOKEN_FILE%token}leader" && echo leads"#;
 
     for fencing_token in 1..=2 {
@@ -164,7 +164,7 @@ fn unusable_files_are_refused() {
     assert_eq!(std::fs::read_to_string(place.path().join("data")).unwrap(), "12 apples");
 }
 
-/// A dead process has left both files. The leader and a later follower have the same options.
+/// A dead process has left a token file and a leader file. The leader and a later follower both use these paths.
 #[test]
 fn only_files_of_dead_processes_are_removed_at_the_start() {
     let place = Place::new();
@@ -185,7 +185,7 @@ fn only_files_of_dead_processes_are_removed_at_the_start() {
     assert!(!found.contains(&"leader".to_owned()), "the hook has found {found:?}");
 }
 
-/// Replicas on one machine have the same options.
+/// Replicas on one machine use the same paths for the token file and the leader file.
 #[test]
 fn files_of_another_process_are_kept() {
     let place = Place::new();
@@ -198,7 +198,8 @@ fn files_of_another_process_are_kept() {
     assert_eq!(follower.code(), exit::BY_SIGTERM);
     assert_eq!(term_files(&place), BOTH_FILES);
 
-    // Either replica may win after a release by force, so the operator repeats the release until the next replica leads.
+    // Either replica may win after a release by force, so the operator repeats the release until the next replica
+    // leads.
     let _next = place.follow(&FILE_OPTIONS, "echo next >> terms; sleep 100");
     while place.lines("terms").last().is_none_or(|leader| leader == "first") {
         let earlier_terms = place.lines("terms").len();
@@ -284,8 +285,8 @@ fn hook_after_a_term_is_killed_after_its_time() {
     assert_contains(finish(run).ok().stderr, "--on-lost has not ended within 1s");
 }
 
-/// The command ignores `SIGTERM`, so it is killed just before its lease expires. The two events race, so the test uses
-/// several supervisors.
+/// The command ignores `SIGTERM`, so it is killed just before its lease expires. The kill races with the expiry, so the
+/// test uses several supervisors.
 #[test]
 fn hook_runs_after_lost_lease() {
     let places: Vec<Place> = std::iter::repeat_with(Place::new).take(8).collect();
@@ -346,7 +347,8 @@ fn closed_stderr_changes_no_decision() {
     assert_eq!(place.lines("checked").len(), 5);
 }
 
-/// A check would be due while the supervisor keeps the lease for `--settle`.
+/// The failing health check becomes due after the command has exited, while the supervisor still holds the lease
+/// because of `--settle`. That check must not count.
 #[test]
 fn ended_command_is_not_unhealthy() {
     let place = Place::new();
@@ -374,14 +376,15 @@ fn command_dies_with_its_guard_while_a_check_runs() {
     place.wait_for_term(1);
     wait_until("the check", || children(leader.pid()).len() == 2);
 
-    // The end of the first guard may already have ended the second guard.
+    // After the first guard is killed, the second guard may exit before the test signals it.
     signal_survivors(&children(leader.pid()), Signal::KILL);
 
     place.wait_for_term(2);
     place.assert_no_overlap();
 }
 
-/// These contents resemble a fencing token, but the program would not have written them to such a file.
+/// These contents resemble a fencing token, but `dynamo-elector` never writes them for the given option. So the file
+/// belongs to the user, and must be kept.
 #[test]
 fn users_files_of_digits_are_kept() {
     let place = Place::new();
@@ -405,7 +408,7 @@ fn end_of_one_command_spares_the_other() {
 
     wait_until("three checks", || place.lines("checks").len() > 2);
 
-    // The emptied journal fills again with the first fencing token, so the work of that term goes on.
+    // New journal lines with fencing token 1 prove that the command of the first term is still running.
     place.write("journal", "");
     place.wait_for_term(1);
 }

@@ -18,7 +18,7 @@ fn orphans_are_reaped_while_command_runs() {
     assert_eq!(place.lines("forked").len(), 1, "the command was restarted");
 }
 
-/// The entry point of a container starts a helper, and then becomes the program.
+/// Like the entry point of a container, a script starts a helper and then calls `exec` to become `dynamo-elector`.
 #[test]
 fn inherited_children_are_reaped() {
     let place = Place::new();
@@ -51,8 +51,8 @@ fn job_behind_wrapper_gets_signal_and_time() {
     }
 }
 
-/// The job ignores the request to stop. It is killed after the stop timeout, after a second signal, or by the guard when
-/// the program is killed.
+/// The job ignores the request to stop. It is killed after the stop timeout, after a second signal, or by the guard
+/// when the program is killed.
 #[test]
 fn job_that_outlives_its_wrapper_is_still_killed() {
     for (stop_timeout, second_signal) in [("500ms", None), ("1h", Some(Signal::TERM)), ("1h", Some(Signal::KILL))] {

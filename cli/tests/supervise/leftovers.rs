@@ -134,7 +134,8 @@ fn stopped_leftovers_are_no_success() {
     assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
 }
 
-/// Lets `fault` happen while `lock` waits for a [`DAEMON`]. Checks that the daemon does not write after the next holder.
+/// Injects `fault` while `lock` waits for a [`DAEMON`]. Checks that the daemon writes nothing after the lock's next
+/// holder has run.
 #[track_caller]
 fn assert_daemon_dies_before_next_holder(stop_timeout: &str, fault: impl Fn(&Place, &mut Running)) {
     let place = Place::new();

@@ -171,7 +171,7 @@ fn long_lease_outlasts_a_stall_of_the_table() {
     let mut long = Running::start(with_script(&place, "lock long --lease 5m", script));
     let mut short = Running::start(with_script(&place, "lock short --lease 2s", script));
     wait_until("both commands", || place.lines("started").len() == 2);
-    // Heartbeats stay frequent with a long lease, so a try sees that the holder is alive.
+    // Heartbeats stay frequent with a long lease, so `lock --try` soon sees that the holder is alive.
     place.run("lock long --try -- true").ends_with(exit::BUSY);
 
     let stall = place.block_table();

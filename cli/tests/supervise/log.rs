@@ -1,4 +1,4 @@
-//! The log uses the words of the command line, and is all JSON on request.
+//! The log uses the command line's terms instead of the library's. With `--log-format json`, every line is JSON.
 
 use std::process::Command;
 
@@ -22,7 +22,7 @@ fn log_has_short_lines_in_the_words_of_a_command() {
     for line in log.lines() {
         assert_in_range(&format!("the length of {line:?}"), line.len(), ..=130);
     }
-    // The library's own log has `key=value` fields, and speaks of callbacks.
+    // The library's messages must not appear. They have `key=value` fields and mention callbacks.
     assert_lacks(&log, "=");
     assert_lacks(&log, "callback");
 }
@@ -53,7 +53,8 @@ fn json_log_has_no_plain_line() {
     assert_eq!(elected["name"], "e");
     assert_eq!(elected["token"], 1);
 
-    // The guard logs in the same format when it cleans up after a killed supervisor. The last 2 begins a year.
+    // The guard also logs JSON when it cleans up after a killed supervisor. The `2` at the end of the expected text is
+    // the first digit of a timestamp.
     wait_until("the guard and the command", || descendants(run.pid()).len() == 2);
     run.signal(Signal::KILL);
     place.wait_for_line("output", "killed process had stopped its command by 2");
@@ -87,8 +88,8 @@ fn signal_that_has_ended_a_command_is_named() {
     }
 }
 
-/// systemd sets `JOURNAL_STREAM` to the device and inode of the journal. A child may inherit the variable with another
-/// stderr.
+/// systemd sets `JOURNAL_STREAM` to the device and inode of the stream to the journal. A child process may inherit the
+/// variable although its stderr goes elsewhere.
 #[test]
 fn lines_have_a_priority_only_in_the_journal() {
     let place = Place::new();
@@ -119,7 +120,7 @@ fn log_of_a_frozen_supervisor_says_when_its_command_was_killed() {
     place.wait_for_line("began", "");
 
     run.signal(Signal::STOP);
-    // The 2 begins the year of a time.
+    // The `2` at the end of the expected text is the first digit of a timestamp.
     place.wait_for_line("output", "the guard killed the command at 2");
 
     run.signal(Signal::CONT);

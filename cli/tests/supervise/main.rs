@@ -1,4 +1,4 @@
-//! Commands under `run`, `lock` and `cron`, as real processes on a file of the embedded engine.
+//! Tests `run`, `lock` and `cron` as real processes, with a table that the embedded engine stores in a file.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a test may panic")]

@@ -61,7 +61,7 @@ fn older_key_neither_runs_again_nor_waits_for_a_newer_one() {
     // White space around a key does not count.
     for key in ["v41", "v42", "v41", " v42\r"] {
         assert_eq!(start_once(&place, key, "echo >> runs").code(), 0);
-        // A holder without a key leaves the keys as they are.
+        // A `lock` without `--once` must keep the stored keys.
         place.run("lock migrate -- true").ok();
     }
     assert_eq!(place.lines("runs").len(), 2);

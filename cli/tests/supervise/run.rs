@@ -34,7 +34,7 @@ fn failed_command_is_restarted_up_to_its_limit() {
     finish(with_script(&place, "run --name e --restart never", "exit 4")).ends_with(4);
 }
 
-/// Another replica waits, which by default would lead after the first failure.
+/// A second replica is waiting. Without `--restart in-place`, that replica would take over after the first failure.
 #[test]
 fn restart_in_place_runs_command_again_on_same_machine() {
     let place = Place::new();
@@ -46,7 +46,8 @@ fn restart_in_place_runs_command_again_on_same_machine() {
 
     place.write("fail", "");
 
-    // A follower wins if it reads the record between the release and the next claim, so the other replica may lead at times.
+    // A follower wins if it reads the record between the release and the next claim, so the other replica may lead at
+    // times.
     let is_of_first = |start: &String| start.starts_with("first");
     wait_until("four runs in a row", || place.lines("starts").windows(4).any(|starts| starts.iter().all(is_of_first)));
 }
@@ -59,7 +60,7 @@ fn lease_is_kept_until_its_effects_have_settled() {
     place.run("lock k --settle 1s -- true").ok();
     assert_in_range("the time for one command", began.elapsed(), Duration::from_secs(1)..);
 
-    // A hook that has failed may have sent a request too.
+    // `--settle` also applies after a failed hook, because the hook too may have a request in flight.
     let run = ["run", "--name", "e", "--settle", "1s", "--restart", "never", "--on-elected", "exit 3", "--", "true"];
     place.run(&run).ends_with(exit::OWN_ERROR);
     assert_in_range("the time for the command and the hook", began.elapsed(), Duration::from_secs(2)..);
@@ -117,7 +118,7 @@ fn waiting_program_ends_with_its_signal() {
         [(Signal::TERM, exit::BY_SIGTERM), (Signal::INT, exit::BY_SIGINT), (Signal::QUIT, exit::BY_SIGQUIT)]
     {
         let mut follower = place.follow(&[], "echo >> started; sleep 100");
-        // These signals are meant for a command, so they must not end a follower.
+        // A leader forwards these signals to its command. A follower has no command, and must ignore them.
         for forwarded in [Signal::HUP, Signal::USR1, Signal::USR2] {
             follower.signal(forwarded);
         }

@@ -110,7 +110,7 @@ fn checkpoint_outlives_its_command_and_the_url_does_not() {
     let place = Place::new();
     let script = r#"echo "$ELECTION_CHECKPOINT_URL" >> urls; until rm fail 2> /dev/null; do sleep 0.05; done; exit 3"#;
     let _member = start_member(&place, &["--shards", "1", "--http", "localhost:0", "--advertise", "here"], script);
-    // The server and the path in the checkpoint URL of the command's first or second start.
+    // Splits the checkpoint URL that the command got at a given start (0 is the first) into a server and a path.
     let checkpoint_url = |start: usize| {
         let url = wait_for("the command", || place.lines("urls").get(start).cloned());
         let (address, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
@@ -124,7 +124,7 @@ fn checkpoint_outlives_its_command_and_the_url_does_not() {
     let too_long = format!("Content-Length: {}\r\n", MAX_CHECKPOINT_BYTES + 1);
     assert_eq!(server.send(&format!("PUT {first_path}"), &too_long).unwrap().status, 413);
 
-    // The same server has the member's other paths.
+    // The server for checkpoints also serves the member's other HTTP paths.
     wait_until("the status", || server.get("/v1/shards").json()["running"] == json!(["0"]));
     assert_eq!(server.get("/v1/shards/owner?key=order-7").json()["member"]["advertised"], "here");
     assert_eq!(server.get("/v1/shards/map").json()["shards"][0]["state"], "owned");
@@ -195,7 +195,7 @@ fn checkpoint_of_a_group_that_does_not_exist_is_changed_with_a_warning() {
     }
 }
 
-/// Runs the first block of shell after this heading of the manual, for the group `e`.
+/// Runs the first `sh` code block after `heading` in `docs/shards.md`, on the group `e`.
 #[track_caller]
 fn follow_recipe(place: &Place, heading: &str) {
     let (_, section) = include_str!("../../../docs/shards.md").split_once(heading).unwrap();

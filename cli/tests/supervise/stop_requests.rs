@@ -31,7 +31,7 @@ const STOPS: [(Service, &str); 6] = [
     (Service::Shards, "shards e drain web-1"),
 ];
 
-/// Starts a service whose work may take `drain` to stop, and waits for that work.
+/// Starts a service, and waits until its work runs. `drain` is how long the work may take to stop before it is killed.
 fn start(service: Service, work: &str, drain: &str) -> (Place, Running) {
     let place = Place::new();
     place.write("work", work);

@@ -11,7 +11,8 @@ use crate::support::{output, through_shell, with_script};
 
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo ready >> log; sleep 100";
 
-/// A wrapper may forward a signal that the program has also received directly. Only a second request kills the command.
+/// A wrapper may forward a signal that `dynamo-elector` has also received directly. The duplicate must not count as a
+/// second request to stop, which would kill the command.
 #[test]
 fn forwarded_signal_is_no_second_request() {
     let script = "trap 'sleep 0.5; exit 7' TERM; echo ready >> log; while :; do sleep 0.05; done";
@@ -43,7 +44,8 @@ fn second_signal_kills_and_is_logged() {
     assert_contains(output(&place), "second signal");
 }
 
-/// The job inherits the signals that its runner ignores. For example, a runner that starts the job with `&` ignores SIGINT.
+/// A signal that a CI runner ignores is also ignored in the job that it starts. For example, a job that a script starts
+/// with `&` begins with SIGINT ignored.
 #[test]
 fn cancelled_ci_job_stops_its_command_and_releases() {
     let exits_with_success = "trap 'exit 0' TERM;";

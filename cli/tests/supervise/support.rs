@@ -6,14 +6,14 @@ use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::{Done, Place};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The program with the arguments in `line`, and with a shell script as its command.
+/// Returns a command that runs `dynamo-elector` with the arguments in `line`, followed by `-- sh -c` and `script`.
 pub(crate) fn with_script(place: &Place, line: &str, script: &str) -> Command {
     let mut command = place.command(line);
     command.args(["--", "sh", "-c", script]);
     command
 }
 
-/// Another program that gets the command line of `program` as its last arguments, such as `nohup`.
+/// Returns a command that runs `wrapper`, such as `nohup`, with the command line of `program` as its last arguments.
 pub(crate) fn wrapped(place: &Place, wrapper: &[&str], program: &Command) -> Command {
     let mut command = Command::new(wrapper[0]);
     command.args(&wrapper[1..]).arg(program.get_program()).args(program.get_args()).current_dir(place.path());
@@ -29,7 +29,7 @@ pub(crate) fn has_file(place: &Place, name: &str) -> bool {
     place.path().join(name).exists()
 }
 
-/// The complete lines that the last process of `Place::logged` has written so far.
+/// The complete lines of output so far of the process that `Place::logged` has started most recently.
 pub(crate) fn output(place: &Place) -> String {
     place.lines("output").join("\n")
 }

@@ -1,6 +1,6 @@
-//! Accounts for each occurrence of crontab lines that have no names. Meanwhile the lines are edited, responses are
-//! lost, the table is down, clocks step, and leaders are killed and replaced. Each occurrence must succeed, or be
-//! reported to the hook `--on-failure`.
+//! Checks that each occurrence of an unnamed crontab line either succeeds or is reported to the hook `--on-failure`.
+//! During the test, the lines are edited, responses are lost, the table is down, clocks step, and leaders are killed
+//! and replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use crate::support::{start_cron_replica, unix_second};
 
 /// What a line of the crontab runs, and how often.
 struct Job {
-    /// The part of the command that follows the note `began`.
+    /// The shell script that the job runs after it has written `began` to the journal.
     script: &'static str,
     /// The line alternates between these periods, in seconds.
     periods: [i64; 2],
 }
 
 const JOBS: [Job; 3] = [
-    // This job runs nearly all the time, so edits come during its runs. It notes if two of its runs overlap.
+    // This job runs nearly all the time, so edits come during its runs. It logs `overlap` if two of its runs overlap.
     Job { script: "exec 9> lock; flock -n 9 || note overlap; sleep 1.8; note done", periods: [2, 4] },
     // This job does its work in a background process.
     Job { script: "( sleep 1.5; note done ) &", periods: [1, 6] },
@@ -44,7 +44,7 @@ enum Fault {
     Outage,
 }
 
-/// One of the [`JOBS`], for as long as it keeps its period.
+/// One of the [`JOBS`] with one period. Each change of the job's period begins a new schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Schedule {
     job: usize,
@@ -107,7 +107,7 @@ struct Fleet {
     lines: [Line; 3],
     /// Each name that `cron` has derived for a line, with the schedule that the line had then.
     names: BTreeMap<String, Schedule>,
-    /// The seconds in which a leader was killed.
+    /// The times at which a leader was killed, in Unix seconds.
     kills: Vec<i64>,
 }
 
@@ -241,7 +241,7 @@ impl Fleet {
         self.remote.rule(|_| Fate::Delivered);
     }
 
-    /// The occurrences of which the hook was told. One call of the hook may cover several missed occurrences.
+    /// The occurrences that were reported to the hook `--on-failure`. One report may cover several missed occurrences.
     fn told_occurrences(&self) -> BTreeSet<Occurrence> {
         let mut told = BTreeSet::new();
         for text in self.place().lines("told") {
@@ -277,7 +277,8 @@ impl Fleet {
             "began failed" if is_told => Outcome::FailedAndTold,
             "began" if is_told => Outcome::StoppedAndTold,
             "" if is_told => Outcome::NotStartedAndTold,
-            // A lone `began` has no such excuse, because the next leader must tell of a run that the kill has stopped.
+            // A kill does not excuse a run that has logged only `began`, because the next leader must report a run that
+            // the kill has interrupted.
             "began failed" | "" if is_near_kill => Outcome::LeaderKilledBeforeTelling,
             _ => Outcome::Unaccounted,
         }

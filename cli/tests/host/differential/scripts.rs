@@ -10,11 +10,11 @@ const AT_TERMINAL: &[Caller] = &[ScriptAtTerminal, Prompt];
 const IN_SCRIPT: &[Caller] = &[ScriptWithoutTerminal, ScriptAtTerminal];
 
 pub(super) struct Script {
-    /// The line of the calling shell. `WRAP` stands for `lock`, or for the reference.
+    /// The command line that the calling shell runs. `WRAP` stands for `lock`, or for the wrapper in `reference`.
     pub(super) call: &'static str,
     /// The content of the file `job`.
     pub(super) job: &'static str,
-    /// A part of the reference's output or files, which proves that the script works.
+    /// A text that the output or files must contain under the `reference` wrapper, which proves that the script works.
     pub(super) shows: &'static str,
     /// The wrapper with which `lock` is compared. The default, `env`, runs the script as if it were alone.
     pub(super) reference: &'static str,
@@ -23,7 +23,8 @@ pub(super) struct Script {
     pub(super) callers: &'static [Caller],
     /// The options of `lock`.
     pub(super) options: &'static str,
-    /// For each guard that is compared, the option that chooses it.
+    /// The options of `lock` that select a guard. The comparison runs once per entry, and `""` selects the default
+    /// guard.
     pub(super) guards: &'static [&'static str],
 }
 
@@ -85,8 +86,8 @@ try:
 except KeyboardInterrupt:
     time.sleep(3)
     print('saved')";
-/// Runs the job in a process group that the command creates. The file `pid` has the id of the wrapper. A full stop is
-/// written when the job has ended.
+/// Runs the job under `timeout`, which creates a process group of its own. The file `pid` has the wrapper's process id.
+/// When the job has ended, the calling shell appends `.` to `work.out`.
 const UNDER_TIMEOUT: &str =
     r#"sh -c 'echo $$ > pid; exec "$@"' sh WRAP timeout 60 bash job; flock lockfile echo . >> work.out"#;
 /// Leaves a daemon that removes its lock file after SIGTERM, as `git gc` does.
@@ -97,7 +98,7 @@ const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPI
 const CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
     echo \$PPID > terminal; WRAP bash job; true'" /dev/null &> /dev/null &
     until test -e ready; do sleep 0.1; done; kill -KILL $(cat terminal)"#;
-/// Like [`CLOSES_TERMINAL`], but the shell gets SIGHUP first, as in the terminal of an editor.
+/// Like [`CLOSES_TERMINAL`], but the shell gets SIGHUP first, as when an IDE closes its built-in terminal.
 const SIGNALS_THEN_CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
     echo \$PPID > terminal; echo \$\$ > shell; WRAP bash job; true'" /dev/null &> /dev/null &
     until test -e ready; do sleep 0.1; done; kill -HUP $(cat shell); kill -KILL $(cat terminal) 2> /dev/null; true"#;
@@ -119,7 +120,7 @@ pub(super) const SAME: &[Script] = &[
     call("echo \"[$(WRAP echo inner)]\"", "[inner]"),
     call(r"WRAP printf '%q ' '' 'a b' -- --help $'\xff\n'", "377"),
     job("echo no interpreter line $1", "line 1").called("chmod +x job; WRAP ./job 1"),
-    // Helpers.
+    // Child processes and background processes.
     job("seq 9 | tee >(sleep 0.3; wc -l > count.out) > /dev/null", "9").like_flock(),
     job("exec > >(sleep 0.3; cat > log.out); echo last words; exit 1", "last words").like_flock().with_both_guards(),
     job("(sleep 1; echo late > helper.out) &", "late")
@@ -132,7 +133,8 @@ pub(super) const SAME: &[Script] = &[
     job("timeout 0.1 sleep 20", "next 124"),
     job("all: a b\na b:\n\t@echo made > $@.out\nouter:\n\t+@$(W) make -sf job", "made")
         .called("make -sj2 -f job outer W=\"WRAP\""),
-    // What the command inherits. The first script's caller closes the terminals that it has inherited from other tests.
+    // What the command inherits. In the first script, the calling shell begins by closing the file descriptors of
+    // terminals that it has inherited from other tests.
     call("for fd in {3..99}; do exec {fd}>&-; done; WRAP ls /proc/self/fd 7< job 9> nine.out", "7"),
     call("WRAP cat <(echo substituted)", "substituted"),
     call("WRAP grep -h flags /proc/self/fdinfo/{0,1,2}", "flags"),
@@ -148,7 +150,7 @@ pub(super) const SAME: &[Script] = &[
     job(SIGNALS, "Ign 0380207")
         .called("env --ignore-signal=HUP,INT,QUIT,USR1,TSTP,TTIN,TTOU WRAP sed -Enf job /proc/self/status"),
     job(SIGNALS, "Blk 0002202").called("env --block-signal=INT,USR1,ALRM WRAP sed -Enf job /proc/self/status"),
-    // Signals of other processes.
+    // Signals that other processes send.
     job("trap 'kill $!; echo reloaded' HUP; sleep 20 & sleep 0.3; echo > ready; wait; wait", "reloaded")
         .called("WRAP bash job & until test -e ready; do sleep 0.1; done; kill -HUP $!; wait $!")
         .only(IN_SCRIPT)

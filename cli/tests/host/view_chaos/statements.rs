@@ -63,7 +63,8 @@ fn of_term(term: &Value) -> Vec<Claim> {
     let mut gap = term["no_leader_ms"].as_u64();
     if term["is_released"] == false {
         claims.push(Claim::EndedWithoutRelease(token));
-        // Without a release, the gap counts from the last heartbeat, and so it may include one lease of work.
+        // Without a release, the time without a leader is measured from the last heartbeat. The leader may have worked
+        // for up to one lease duration after that heartbeat.
         gap = gap.map(|length| length.saturating_sub(LEASE));
     }
     if let Some(length) = gap {
@@ -97,7 +98,7 @@ pub(super) fn of_event(line: &str) -> Option<Event> {
     let mut event = match line["event"].as_str()? {
         "leader_changed" | "leader_unchanged" => match line["leader"]["fencing_token"].as_u64() {
             Some(token) => lasting(Claim::Leads(token)),
-            // `watch` delays such a line while it waits for the reason of the last term's end.
+            // `watch` delays a line that reports no leader while it waits to learn why the last term has ended.
             None => Event {
                 claims: vec![Claim::Nobody { read_age: 1_000 }],
                 lasting_claim: Claim::Nobody { read_age: 2 * LEASE },
@@ -163,7 +164,7 @@ fn of_table_of_terms(table: &str) -> Vec<Claim> {
         }
 
         let gap = match gap.strip_prefix("at most ") {
-            // An upper bound may include one lease of work, and no more.
+            // A gap that is shown as "at most" may include up to one lease duration in which the leader still worked.
             Some(bound) => parse_millis(bound).map(|length| length.saturating_sub(LEASE)),
             None => parse_millis(gap.trim_start_matches("at least ")),
         };
@@ -201,7 +202,8 @@ impl Screen {
         let mut row = 0;
         let mut column = 0;
         for part in frames.split("\x1b[").skip(1) {
-            // An escape sequence ends with its first letter. `ROW;COLUMN` with an H moves the cursor, counting from 1.
+            // An escape sequence ends with its first letter. `{row};{column}H` moves the cursor, and both numbers start
+            // at 1.
             let (sequence, text) = part.split_at(part.find(|c: char| c.is_ascii_alphabetic()).unwrap() + 1);
             if let Some((y, x)) = sequence.strip_suffix('H').and_then(|position| position.split_once(';')) {
                 row = y.parse::<usize>().unwrap() - 1;

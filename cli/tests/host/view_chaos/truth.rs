@@ -1,4 +1,4 @@
-//! What the workers' journal allows a view to say. All times are in milliseconds.
+//! Checks the claims of the views against the workers' journal. All times are in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,7 +7,8 @@ use dynamo_elector_rig::cli::Effect;
 use serde_json::Value;
 
 pub(super) const LEASE: u64 = 3_000;
-/// Work starts some time after the lease is acquired, and stops some time after its signal. A busy machine delays both.
+/// The tolerance for comparing times. Work starts some time after the lease is acquired, and stops some time after the
+/// stop signal. A busy machine delays both.
 const SLACK: u64 = 1_000;
 
 /// A fencing token, which identifies a term.
@@ -16,14 +17,14 @@ type Token = u64;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Claim {
     Leads(Token),
-    /// Nobody leads, according to a read of the table that may be this old.
+    /// Nobody leads, according to a read of the table that is up to `read_age` milliseconds old.
     Nobody {
         read_age: u64,
     },
     Unknown,
     Ended(Token),
     EndedWithoutRelease(Token),
-    /// Nobody has led for this long after the term.
+    /// Nobody has led for `length` milliseconds after the term with the fencing token `after`.
     Gap {
         after: Token,
         length: u64,
@@ -52,7 +53,7 @@ pub(super) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
-/// The times of the first and the last effect of a term.
+/// The times of a term's first and last line in the journal.
 #[derive(Debug)]
 struct Work {
     first: u64,
@@ -60,7 +61,7 @@ struct Work {
 }
 
 struct Truth {
-    /// The work of each term that has had an effect.
+    /// When each term has worked. A term that wrote nothing to the journal has no entry.
     terms: BTreeMap<Token, Work>,
     /// The terms whose leaders have written a release.
     released: BTreeSet<Token>,
@@ -79,7 +80,7 @@ impl Truth {
         Self { terms, released }
     }
 
-    /// The time of the first effect of any later term.
+    /// The time of the first journal line of any term after the term `token`.
     fn next_start(&self, token: Token) -> Option<u64> {
         self.terms.range(token + 1..).next().map(|(_, work)| work.first)
     }
@@ -88,7 +89,7 @@ impl Truth {
         let Statement { from, until, claim, .. } = *statement;
         match claim {
             Claim::Leads(token) => {
-                // A term without effects was over when the next term began.
+                // If a term wrote nothing to the journal, the start of the next term counts as its end.
                 let end = self.terms.get(&token).map(|work| work.last).or_else(|| self.next_start(token));
                 end.is_none_or(|end| from < end + 2 * LEASE)
             }
@@ -101,7 +102,7 @@ impl Truth {
             Claim::EndedWithoutRelease(token) => !self.released.contains(&token),
             Claim::Gap { after, length } => {
                 let Some(work) = self.terms.get(&after) else { return true };
-                // A view that may not know the next term yet may count the gap until its own present.
+                // If the view may not have seen the next term yet, the gap may extend to the time of the statement.
                 let end_of_gap = match self.next_start(after) {
                     Some(next_start) if from >= next_start + SLACK => next_start.min(until),
                     _ => until,

@@ -1,4 +1,5 @@
-//! The paths and metrics of `serve --for-clients`. Users copy the clients into their projects, so old clients stay in use.
+//! The paths and metrics of `serve --for-clients`. Users copy the clients into their projects, so old clients stay in
+//! use.
 
 use dynamo_elector_rig::cli::{Place, Server, wait_until};
 

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::{Facts, RELEASES, command, json_output, released_data, releases_since, start_server, stored_table};
 
-/// The names of jobs identify their records, and followers compare digests. So this test lists values as well as fields.
+/// This test compares values as well as field names, because a job's name identifies its record, and because followers
+/// compare the digest of their crontab with the leader's digest.
 #[test]
 fn crontab_has_released_names_options_and_times() {
     let folder = released_data();
@@ -82,7 +83,8 @@ fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
     }
 }
 
-/// The stored leader was killed during a run of the job `test-fba680b5`. Afterwards an operator triggered the job `bill`.
+/// The leader that wrote the release's table was killed during a run of the job `test-fba680b5`. Afterwards an operator
+/// triggered the job `bill`.
 fn continue_stored_crontab(release: &str) {
     let _case = case!(release);
     let place = stored_table(release);
@@ -99,7 +101,8 @@ fn continue_stored_crontab(release: &str) {
     ]);
     assert_eq!(job_summaries(folder), stored_jobs);
 
-    // The next leader repeats the interrupted run, which the file `go` lets succeed, and acts on the trigger.
+    // The next leader repeats the interrupted run, and runs the triggered job. The file `go` lets the repeated run
+    // succeed.
     place.write("go", "");
     let cron = command(folder, "cron crontab --name crontab --http unix:socket --log-format json");
     let (_cron, server) = start_server(folder, cron);
@@ -126,7 +129,8 @@ fn continue_stored_crontab(release: &str) {
     facts.assert_has_released("cron.txt");
 }
 
-/// The stored records have notes on lines that were removed or have returned, an inherited pause, and background work.
+/// Each release wrote its table while the crontab was edited. So the records cover a removed line, a restored line, a
+/// pause that an edited line has inherited, and runs with background processes.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crontab_that_was_edited_goes_on() {

@@ -1,5 +1,5 @@
-//! The keys of `--once` and the crash file that each release has written, when `cli/tests/data/released/add-commands` ran
-//! its program.
+//! This build must understand the `--once` keys and the crash file of each release. The script
+//! `cli/tests/data/released/add-commands` has created them with the release's binary.
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -27,7 +27,8 @@ fn stored_keys_of_once_hold() {
     }
 }
 
-/// An election has used the name since the command of `v7` succeeded. The command `false` fails if it runs.
+/// In the stored table, an election has used the lock's name after the command for the key `v7` succeeded. The test
+/// runs `false`, so exit status 0 proves that `lock` has skipped the command.
 #[test]
 fn stored_keys_of_once_outlast_an_election() {
     let place = stored_table("98569609");
@@ -43,7 +44,7 @@ fn stored_crash_file_releases_its_lease() {
         let _case = case!(release);
         let place = stored_table(release);
         let crash_file = restore_crash_file(release);
-        // The lease lasts an hour, so only a release lets the next process lead during the test.
+        // The lease lasts an hour, so the next process can lead during the test only if it releases that lease.
         assert_contains(place.run("status command/crashed --json").stdout, r#""lease_ms":3600000"#);
 
         let crash_path = crash_file.path().to_str().unwrap();
@@ -54,8 +55,8 @@ fn stored_crash_file_releases_its_lease() {
     }
 }
 
-/// Copies the crash file of a release. The mark at the end of a crash file names the boot and the inode of the file,
-/// because a copy must release nothing. So this function replaces that identity, and changes nothing else.
+/// Copies the crash file of a release. A crash file ends with a mark that contains the boot ID and the file's inode, so
+/// that a copy can't release a lease. This function rewrites that identity to match the copy, and changes nothing else.
 fn restore_crash_file(release: &str) -> NamedTempFile {
     const MARK_OFFSET: usize = 32 * 1024;
     const IDENTITY_WORD: usize = 2;

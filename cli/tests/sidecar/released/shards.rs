@@ -6,7 +6,8 @@ use dynamo_elector_rig::cli::{Place, wait_until};
 
 use super::{Facts, command, json_output, start_living_holders, start_server, stored_table};
 
-/// Runs `commands` while it writes heartbeats for the stored members, because a dead member would own no shard.
+/// Runs `commands`, and meanwhile fakes heartbeats for the members in the stored table, because a dead member would own
+/// no shard.
 fn with_living_members(place: &Place, commands: impl FnOnce() + Send) {
     // Two attributes hold the version of a record, so the statement replaces the version in the whole item.
     let heartbeat = "UPDATE locks SET item_json = replace(item_json, item_json ->> '$.recordVersionNumber.S', \
@@ -40,7 +41,8 @@ fn released_verbs_work_on_stored_groups() {
         ] {
             facts.add_command(folder, line);
         }
-        // Routers calculate the shard of a key on their own, so the value must stay the same.
+        // Programs that route requests calculate a key's shard on their own, so the shard must not change between
+        // releases.
         let owner = json_output(folder, "shards numbered owner order-8");
         facts.add(format!("the shard of order-8: {}", owner["shard"]));
     });
