@@ -14,7 +14,7 @@
 mod cases;
 
 fn main() {
-    // `cargo test --all-targets` runs it without this argument.
+    // `cargo test --all-targets` runs this program without that argument.
     #[cfg(target_os = "linux")]
     if std::env::args().any(|argument| argument == "--bench") {
         cases::run();
