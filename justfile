@@ -137,7 +137,7 @@ faults SEEDS="50":
 # CHAOS_SEED repeats the faults of a run.
 # Kills, stops, cuts off, slows and starves real processes for MINUTES; no two may lead at once.
 chaos MINUTES="3":
-    CHAOS_MINUTES={{MINUTES}} cargo test --test stress -- --exact chaos::killed_frozen_or_starved_replicas_never_overlap --nocapture
+    CHAOS_MINUTES={{MINUTES}} cargo test --test stress -- --exact chaos::replicas_never_overlap_under_random_faults --nocapture
 
 # For a smoke run: `just bench --quick --out /tmp/bench`. See benches/comparison/README.md.
 # Compares this crate with other lock clients and writes benches/results.md. 70 minutes.

@@ -156,7 +156,7 @@ async fn looping_client_does_not_starve_a_slow_poller() {
 
 /// For comparison, a client that reads once per second notices a release after 500 ms on average.
 #[tokio::test(start_paused = true)]
-async fn release_is_noticed_sooner_after_a_shorter_hold() {
+async fn release_is_noticed_soon_after_short_and_long_holds() {
     const HANDOFFS: u32 = 64;
     struct Case {
         longest_hold: u64,

@@ -121,7 +121,7 @@ async fn general_store_failure_leaves_no_leader_until_recovery() {
 
 /// Another client's transaction holds the item, so the store refuses the renewal.
 #[tokio::test(start_paused = true)]
-async fn renewal_in_transaction_conflict_is_retried_immediately() {
+async fn renewal_outlasts_six_transaction_conflicts_with_few_requests() {
     const CONFLICTS: u32 = 6;
     let pair = Pair::new().await;
     let requests = Requests::from_now(&pair.one.faults);

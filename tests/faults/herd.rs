@@ -115,7 +115,7 @@ impl Fleet {
 /// The lease of a dead leader expires for all followers at nearly the same moment. One follower wins, and the others
 /// send extra reads to learn when the new leader sends its heartbeats.
 #[tokio::test(start_paused = true)]
-async fn two_hundred_followers_claim_at_most_once_each() {
+async fn failover_among_two_hundred_followers_costs_about_two_hundred_writes_at_most() {
     fastrand::seed(1);
     let fleet = Fleet::new(FOLLOWERS, Timing::default()).await;
     let before = fleet.network.sent_during(Instant::now() - millis(4_000), 4_000);

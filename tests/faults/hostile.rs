@@ -284,7 +284,7 @@ async fn empty_success_responses_do_not_renew_leases() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn content_type_does_not_affect_response_validation() {
+async fn valid_response_with_a_wrong_content_type_is_accepted() {
     let election = Election::new().await;
 
     election.proxy.set_content_type("text/html");

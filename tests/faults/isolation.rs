@@ -274,7 +274,7 @@ async fn hanging_reads_do_not_delay_holders_read() {
 /// More heartbeats are due than there are permits, so some wait until their leases have expired. The client does not
 /// send those heartbeats, so that the permits go to heartbeats that can still renew a lease (R7).
 #[tokio::test(start_paused = true)]
-async fn heartbeat_is_not_sent_after_lease_expiry() {
+async fn no_heartbeat_begins_after_lease_expiry() {
     const LOCKS: usize = 1_200;
     struct Heartbeat {
         key: String,

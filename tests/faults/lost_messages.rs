@@ -21,7 +21,7 @@ fn written_version(call: &Call) -> AttributeValue {
     text(value(call, ":version").unwrap()["S"].as_str().unwrap())
 }
 
-fn is_renewal(call: &Call) -> bool {
+pub(crate) fn is_renewal(call: &Call) -> bool {
     is_update(call) && !is_release(call) && !call.body.contains(":owner")
 }
 

@@ -6,7 +6,8 @@ use dynamo_elector::testing::Fault;
 use dynamo_elector::{EndReason, ErrorKind, Role};
 use tokio::time::Instant;
 
-use crate::checks::{Requests, assert_in_range, case, is_read, is_update};
+use crate::checks::{Requests, assert_in_range, case, is_read};
+use crate::lost_messages::is_renewal;
 use crate::pair::{LEASE, POLL, Pair, VALIDITY};
 use crate::support::{cut, millis, sleep};
 
@@ -16,12 +17,12 @@ use crate::support::{cut, millis, sleep};
 async fn leader_without_responses_stops_at_its_deadline() {
     let pair = Pair::new().await;
     let cut_at = Instant::now();
-    let last_write_at = Arc::new(Mutex::new(cut_at));
-    let shared_last_write_at = Arc::clone(&last_write_at);
+    let last_renewal_at = Arc::new(Mutex::new(cut_at));
+    let shared_last_renewal_at = Arc::clone(&last_renewal_at);
 
     pair.one.faults.set(move |call| {
-        if is_update(call) {
-            *shared_last_write_at.lock().unwrap() = Instant::now();
+        if is_renewal(call) {
+            *shared_last_renewal_at.lock().unwrap() = Instant::now();
         }
         Fault::LoseResponse
     });
@@ -30,7 +31,7 @@ async fn leader_without_responses_stops_at_its_deadline() {
     failover.assert_stopped_at_deadline();
     assert_eq!(pair.one.last_end(), Some(EndReason::Deadline));
     assert_eq!(pair.one.last_error(), Some(ErrorKind::Unavailable));
-    assert_in_range("the time of the leader's last write", *last_write_at.lock().unwrap() - cut_at, millis(3_000)..);
+    assert_in_range("the time of the last renewal", *last_renewal_at.lock().unwrap() - cut_at, millis(3_000)..);
 
     failover.assert_took_over_after_release();
     assert_eq!(pair.two.fencing_token(), Some(2));

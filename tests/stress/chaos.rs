@@ -160,7 +160,7 @@ fn setting(name: &str) -> Option<String> {
 
 /// `CHAOS_MINUTES` sets the duration of the run, and `CHAOS_SEED` chooses its random faults.
 #[test]
-fn killed_frozen_or_starved_replicas_never_overlap() {
+fn replicas_never_overlap_under_random_faults() {
     let _machine = reserve_machine();
     let minutes: f64 = setting("CHAOS_MINUTES").map_or(3.0, |text| text.parse().unwrap());
     let seed: u64 = setting("CHAOS_SEED").map_or_else(now, |text| text.parse().unwrap());

@@ -58,7 +58,7 @@ fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
 #[test]
 fn command_goes_on_after_its_reader_was_suspended() {
     let place = Place::new();
-    let script = "yes >&2 & while sleep 0.1; do echo >> alive; done";
+    let script = "echo $ELECTION_FENCING_TOKEN >> terms; yes >&2 & while sleep 0.1; do echo >> alive; done";
     let mut command = place.command(&["run", "--name", "e", "--", "sh", "-c", script]);
     // The supervisor gets a process group of its own, because it sends SIGCONT to its whole group, and would otherwise
     // resume processes that other tests have suspended.
@@ -77,6 +77,7 @@ fn command_goes_on_after_its_reader_was_suspended() {
 
     let before = place.lines("alive").len();
     wait_until("more work of the command", || place.lines("alive").len() > before);
+    assert_eq!(place.lines("terms"), ["1"], "the command must not have been restarted");
 }
 
 /// The guard kills the job while the supervisor is suspended. When the supervisor resumes, its elector drops the work

@@ -173,7 +173,7 @@ fn policies_of_role() -> Vec<String> {
 }
 
 #[test]
-fn role_has_the_same_policies_on_each_platform() {
+fn terraform_and_manual_attach_each_policy_of_the_stack() {
     let terraform = read(TERRAFORM_MODULE);
     let (_, attachments) = terraform.split_once("aws_iam_role_policy_attachment").unwrap();
     let manual = read("docs/deploy.md");

@@ -157,7 +157,7 @@ fn error_names_file_line_and_indentation() {
 }
 
 #[test]
-fn outage_of_sso_does_not_end_a_candidate() {
+fn candidate_starts_during_an_outage_of_sso() {
     let aws = laptop();
     let unreachable_sso = format!("AWS_ENDPOINT_URL_SSO={}", untrusted_url(&aws));
 

@@ -115,7 +115,7 @@ fn lock_passes_while_it_is_free_or_held_with_any_lease() {
 
 /// `cron` and `serve` take no command, so the advice for their elections must not be `run … -- COMMAND`.
 #[test]
-fn advice_fits_each_kind_of_candidate() {
+fn advice_for_cron_and_serve_names_no_command() {
     let table = Place::with_table();
     table.write("crontab", "@daily true\n");
 

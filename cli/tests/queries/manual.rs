@@ -51,8 +51,9 @@ fn completions_have_all_visible_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let completions = run_without_table(&format!("completions {shell}")).ok().stdout;
 
+        let words: Vec<&str> = completions.split(|letter: char| !letter.is_alphanumeric() && letter != '-').collect();
         for command in &commands {
-            assert!(completions.contains(command), "the completions for {shell} lack {command}");
+            assert!(words.contains(&command.as_str()), "the completions for {shell} lack {command}");
         }
         assert!(completions.contains("fence-record"), "the completions for {shell} lack a shared option");
         assert!(!completions.contains("__guard"), "the completions for {shell} have a hidden command");
@@ -74,7 +75,7 @@ fn command_without_dashes_gets_a_tip() {
 }
 
 #[test]
-fn manual_has_a_page_for_each_command() {
+fn manual_has_a_page_for_each_top_level_command() {
     assert_contains(run_without_table("man").ok().stdout, ".SH SYNOPSIS");
 
     let pages = ManPages::write();

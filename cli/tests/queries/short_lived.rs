@@ -31,7 +31,7 @@ fn locks_that_are_named_like_records_of_jobs_are_listed() {
 }
 
 #[test]
-fn short_commands_send_only_the_requests_that_they_need() {
+fn short_commands_begin_with_the_requests_that_they_need() {
     let aws = Aws::start();
     let take_actions = || aws.calls().into_iter().map(|call| call.action).collect::<Vec<_>>();
 

@@ -117,7 +117,7 @@ fn long_poll_ends_with_a_change_or_in_time() {
 
 #[test]
 #[ignore = "needs more than 256 file descriptors: the gate runs it"]
-fn clients_that_do_not_read_delay_no_one() {
+fn other_requests_are_served_at_the_limit_of_event_streams() {
     const MAX_STREAMS: usize = 256;
     let place = Place::new();
     let replica = place.serve("a", &["--name", "jobs", "--drain", "0s"]);

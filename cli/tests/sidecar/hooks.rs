@@ -12,10 +12,12 @@ fn files_and_hooks_show_the_end_before_another_process_leads() {
     let log_election = "echo elected $ELECTION_FENCING_TOKEN >> log";
     let log_loss = "echo lost $ELECTION_FENCING_TOKEN >> log";
     let hooks = ["--on-elected", log_election, "--on-lost", log_loss];
-    let files = ["--leader-file", "leads", "--token-file", "token"];
+    let leader_file = place.path().join("leads");
+    let token_file = place.path().join("token");
+    let files = ["--leader-file", leader_file.to_str().unwrap(), "--token-file", token_file.to_str().unwrap()];
     let leader = place.serve("a", &[&["--name", "jobs", "--drain", "3s"], &hooks[..], &files].concat());
-    wait_until("the leader file", || place.path().join("leads").exists());
-    assert_eq!(std::fs::read_to_string(place.path().join("token")).unwrap(), "1\n");
+    wait_until("the leader file", || leader_file.exists());
+    assert_eq!(std::fs::read_to_string(&token_file).unwrap(), "1\n");
 
     // The next leader logs its election only if both files are gone.
     let log_without_files = format!("test -e leads || test -e token || {log_election}");

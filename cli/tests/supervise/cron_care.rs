@@ -5,18 +5,18 @@ use std::time::Duration;
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, finish, wait_until};
 use jiff::Timestamp;
-use rustix::process::Signal;
+use rustix::process::{Signal, test_kill_process};
 use serde_json::Value;
 
 use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, reload_with_signal, start_cron, wait_for_job};
-use crate::support::has_file;
+use crate::support::{has_file, parse_pid};
 
 /// With these options, the file `leads` exists until the drain begins, and the drain lasts as long as any run.
 const LONG_DRAIN: &[&str] = &["--timing", "economy", "--drain", "1h", "--leader-file", "leads"];
 
 /// A job whose command ends immediately, and leaves background work that lasts until the file `go` exists.
 fn job_with_background_work() -> String {
-    format!("@every 1s echo >> began; ( {UNTIL_GO}; echo done >> finished ) &\n")
+    format!("@every 1s echo >> began; ( {UNTIL_GO}; echo done >> finished ) & echo $! >> pids\n")
 }
 
 #[test]
@@ -39,6 +39,8 @@ fn background_work_is_killed_if_the_job_asks_for_that() {
     let (place, _cron) = start_cron(&format!("#: background=kill\n{}", job_with_background_work()), &[]);
 
     place.wait_for_line("output", "background processes were killed");
+    let background_process = parse_pid(&place.wait_for_line("pids", ""));
+    wait_until("the end of the background process", || test_kill_process(background_process).is_err());
 }
 
 #[test]

@@ -54,16 +54,21 @@ fn restart_in_place_runs_command_again_on_same_machine() {
 
 #[test]
 fn lease_is_kept_until_its_effects_have_settled() {
-    let place = Place::new();
+    let place = Place::with_table();
     let began = Instant::now();
 
-    place.run("lock k --settle 1s -- true").ok();
-    assert_in_range("the time for one command", began.elapsed(), Duration::from_secs(1)..);
+    let mut holder = place.logged(place.command("lock k --settle 1s -- true"));
+    wait_until("the lock's release", || place.state("k") == "released");
+    assert_in_range("the time until the lock's release", began.elapsed(), Duration::from_secs(1)..);
+    assert_eq!(holder.code(), 0);
 
     // `--settle` also applies after a failed hook, because the hook too may have a request in flight.
     let run = ["run", "--name", "e", "--settle", "1s", "--restart", "never", "--on-elected", "exit 3", "--", "true"];
-    place.run(&run).ends_with(exit::OWN_ERROR);
-    assert_in_range("the time for the command and the hook", began.elapsed(), Duration::from_secs(2)..);
+    let began = Instant::now();
+    let mut leader = place.logged(place.command(&run));
+    wait_until("the term's release", || place.state("e") == "released");
+    assert_in_range("the time until the term's release", began.elapsed(), Duration::from_secs(1)..);
+    assert_eq!(leader.code(), exit::OWN_ERROR);
 }
 
 #[test]

@@ -185,6 +185,7 @@ async fn request_is_applied_after_its_connection_was_reset() {
 
     server.set_faults(Faults { resets: Resets::AtOnce, ..Faults::default() });
 
+    assert_eq!(stream.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
     wait_for_call(&server, 0, |call| call.applied).await;
 }
 
