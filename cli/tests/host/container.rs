@@ -3,10 +3,10 @@
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Arguments, Place, Running, TIMING, children, wait_for, wait_until, without_root};
+use dynamo_elector_rig::cli::{Arguments, Place, Running, TIMING, children, exit, wait_for, wait_until, without_root};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{ENDED_BY_SIGQUIT, ENDED_BY_SIGTERM, PROGRAM_FAILED, run_script};
+use crate::support::run_script;
 
 /// Which files a container has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,10 +95,10 @@ fn signal_during_start_is_not_lost() {
     let silent_table = TcpListener::bind("127.0.0.1:0").unwrap();
 
     for (verb, signal, exit_status) in [
-        ("run --name e -- true", Signal::TERM, ENDED_BY_SIGTERM),
-        ("lock e -- true", Signal::QUIT, ENDED_BY_SIGQUIT),
+        ("run --name e -- true", Signal::TERM, exit::BY_SIGTERM),
+        ("lock e -- true", Signal::QUIT, exit::BY_SIGQUIT),
         ("serve --name e --listen 127.0.0.1:0", Signal::INT, 0),
-        ("ui --listen 127.0.0.1:0", Signal::TERM, ENDED_BY_SIGTERM),
+        ("ui --listen 127.0.0.1:0", Signal::TERM, exit::BY_SIGTERM),
     ] {
         image.build("rm -f loading");
         let line = format!("--endpoint-url http://{} {verb}", silent_table.local_addr().unwrap());
@@ -154,7 +154,7 @@ fn hooks_are_refused_without_any_shell() {
     };
 
     for hook in ["--on-lost", "--on-elected", "--check"] {
-        assert_eq!(run(&format!("{hook} true")), PROGRAM_FAILED, "{hook}");
+        assert_eq!(run(&format!("{hook} true")), exit::OWN_ERROR, "{hook}");
         image.place.wait_for_line("output", &format!("{hook}: it needs a shell"));
     }
     assert_eq!(image.place.state("e"), "absent");

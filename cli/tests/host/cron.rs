@@ -4,12 +4,12 @@ use std::process::{Command, Stdio};
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks};
 use dynamo_elector_rig::cli::{
-    Place, Running, Server, WORKER, children, descendants, outlive, wait_until, without_root,
+    Place, Running, Server, WORKER, children, descendants, exit, outlive, wait_until, without_root,
 };
 use rustix::process::{Signal, geteuid, kill_process};
 
 use crate::container::{Image, Root};
-use crate::support::{PROGRAM_FAILED, has_file, pid_in};
+use crate::support::{has_file, pid_in};
 
 fn place_with_crontab(text: &str) -> Place {
     let place = Place::new();
@@ -175,7 +175,7 @@ fn user_column_is_refused_without_root() {
     command.args(without_root()).current_dir(place.path());
     command.args(["./program", "--embedded", "other.db", "cron", "--name", "e", "--user-column", "crontab"]);
 
-    assert_eq!(place.logged(command).code(), PROGRAM_FAILED);
+    assert_eq!(place.logged(command).code(), exit::OWN_ERROR);
     place.wait_for_line("output", "crontab:2: this process may not act as daemon");
 }
 

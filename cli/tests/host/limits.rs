@@ -4,11 +4,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Place, Running, WORKER, built_program, descendants, guard_of, outlive, without_root};
+use dynamo_elector_rig::cli::{
+    Place, Running, WORKER, built_program, descendants, exit, guard_of, outlive, without_root,
+};
 use rustix::process::{Signal, kill_process};
 use tokio::net::TcpSocket;
 
-use crate::support::{ENDED_BY_SIGTERM, PROGRAM_FAILED, run_script, wrap};
+use crate::support::{run_script, wrap};
 
 /// The supervisor can't start a thread, as if its command had started as many processes as the user may have.
 #[test]
@@ -64,7 +66,7 @@ fn limit_of_file_sizes_does_not_kill_candidate() {
     std::thread::sleep(Duration::from_secs(2));
 
     candidate.signal(Signal::TERM);
-    assert_eq!(candidate.code(), ENDED_BY_SIGTERM);
+    assert_eq!(candidate.code(), exit::BY_SIGTERM);
 }
 
 #[test]
@@ -82,7 +84,7 @@ fn kernel_without_a_needed_call_is_refused_before_campaigning() {
 
         let exit_status = place.logged(wrap(&place, &strace, &place.command(verb))).code();
 
-        assert_eq!(exit_status, PROGRAM_FAILED, "{verb}");
+        assert_eq!(exit_status, exit::OWN_ERROR, "{verb}");
         assert_eq!(place.state("e"), "absent", "{verb}");
         assert_contains(place.wait_for_line("output", missing_call), "--portable-guard");
     }

@@ -5,10 +5,10 @@
 
 use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Place, Running, WORKER, guard_of, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, WORKER, exit, guard_of, wait_until};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{ENDED_BY_SIGTERM, FAILED_TOO_OFTEN, LOCK_BUSY, PROGRAM_FAILED, has_file, wrap};
+use crate::support::{has_file, wrap};
 
 const NO_FUSE: &str = "the file system was not mounted: this test needs root and /dev/fuse";
 
@@ -110,7 +110,7 @@ fn lease_is_held_while_a_process_cannot_be_killed() {
         until test -s requests; do sleep 0.05; done
         kill $(cat pid); sleep 1; "$@" lock k --wait 4s -- true; exit $?"#;
 
-    assert_eq!(run_script_beside_dead_mount(script), LOCK_BUSY, "the second `lock` must time out");
+    assert_eq!(run_script_beside_dead_mount(script), exit::BUSY, "the second `lock` must time out");
 }
 
 /// `cat` blocks on the dead mount, and can die only after the forced unmount. Meanwhile the supervisor can't log,
@@ -152,7 +152,7 @@ fn full_file_system_keeps_no_partial_file() {
     wrap(&place, &["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh"], &run).status().unwrap();
 
     assert!(has_file(&place, "code"), "the file system was not mounted: this test needs user namespaces");
-    assert_eq!(place.lines("code"), [PROGRAM_FAILED.to_string()]);
+    assert_eq!(place.lines("code"), [exit::OWN_ERROR.to_string()]);
     assert_eq!(place.lines("found"), ["data"]);
     assert!(!has_file(&place, "started"), "the command has started without its token file");
 }
@@ -184,7 +184,7 @@ fn dead_mount_ends_no_term_and_delays_no_one() {
     assert!(place.lines("next").is_empty(), "the follower has taken over before the leader was stopped");
 
     place.wait_for_line("next", "");
-    assert_eq!(shell.code(), ENDED_BY_SIGTERM);
+    assert_eq!(shell.code(), exit::BY_SIGTERM);
 }
 
 #[test]
@@ -199,5 +199,5 @@ fn hook_that_cannot_be_killed_harms_no_later_term() {
     let exit_status = run_beside_dead_mount(&place, &run);
 
     assert_eq!(place.lines("ended").len(), 3, "the command of each term must run to its end");
-    assert_eq!(exit_status, FAILED_TOO_OFTEN);
+    assert_eq!(exit_status, exit::GAVE_UP);
 }

@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 
 use dynamo_elector_rig::case;
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
-use dynamo_elector_rig::cli::{Place, Response, Running, Server, TIMING, wait_for, wait_until};
+use dynamo_elector_rig::cli::{Place, Response, Running, Server, TIMING, exit, wait_for, wait_until};
 use rustix::process::{Signal, geteuid};
 
-use crate::support::{ENDED_BY_SIGTERM, PROGRAM_FAILED, has_file, run_script};
+use crate::support::{has_file, run_script};
 
 // User ids, as `id -u` prints them.
 const ROOT: &str = "0";
@@ -93,7 +93,7 @@ fn process_that_could_lose_the_right_to_kill_starts_nothing() {
             "serve --name e --listen 127.0.0.1:0 --on-elected 'touch started'",
             "serve --name e --listen 127.0.0.1:0 --check 'touch started'",
         ] {
-            assert_eq!(start(&place, launcher, verb).code(), PROGRAM_FAILED, "{verb}");
+            assert_eq!(start(&place, launcher, verb).code(), exit::OWN_ERROR, "{verb}");
             place.wait_for_line("output", "but not CAP_KILL");
         }
         assert!(!has_file(&place, "started"), "a command has started");
@@ -138,7 +138,7 @@ fn ordinary_container_starts_and_kills_its_command() {
 
         supervisor.signal(Signal::TERM);
 
-        assert_eq!(supervisor.code(), ENDED_BY_SIGTERM);
+        assert_eq!(supervisor.code(), exit::BY_SIGTERM);
         assert_eq!(place.state("e"), "released");
         place.assert_quiet("journal");
         assert_lacks(place.lines("output").concat(), "CAP_KILL");
@@ -216,7 +216,7 @@ fn container_ends_with_a_command_that_cannot_be_killed() {
             Cause::Outage => Some(place.block_table()),
             Cause::MaxTerm => None,
         };
-        assert_eq!(container.code(), PROGRAM_FAILED);
+        assert_eq!(container.code(), exit::OWN_ERROR);
         drop(outage);
 
         assert_contains(place.wait_for_line("output", "ending the container"), "Operation not permitted");

@@ -3,14 +3,13 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-use dynamo_elector_rig::cli::{Place, Running, WORKER, children, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, WORKER, children, exit, wait_until};
 use dynamo_elector_rig::exclusion::{Hold, overlaps, terms};
 use fastrand::Rng;
 use rustix::process::{Signal, kill_process};
 
 use crate::chaos::{chaos_duration, chaos_seed, inject_fault};
 use crate::recipes::{arguments, block_of};
-use crate::support::PROGRAM_FAILED;
 
 /// Waits until each member runs as many shards as its entry in `shares` says. A member has one child per shard.
 #[track_caller]
@@ -66,7 +65,7 @@ fn effects_of_two_owners_never_mix() {
 
         for member in &mut members {
             if let Some(status) = member.0.try_wait().unwrap() {
-                assert_ne!(status.code(), Some(PROGRAM_FAILED), "a member has given up");
+                assert_ne!(status.code(), Some(exit::OWN_ERROR), "a member has given up");
                 *member = start_member();
             }
         }

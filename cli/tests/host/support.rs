@@ -1,4 +1,4 @@
-//! Exit statuses, and small helpers for processes, that the tests of this suite share.
+//! Small helpers for processes that the tests of this suite share.
 
 use std::fs::File;
 use std::process::Command;
@@ -6,17 +6,6 @@ use std::process::Command;
 use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use jiff::Timestamp;
 use rustix::process::Pid;
-
-/// The command has failed more often than `--restart-limit` allows.
-pub(crate) const FAILED_TOO_OFTEN: i32 = 122;
-/// The lease was lost before the command had finished.
-pub(crate) const LEASE_LOST: i32 = 123;
-/// The lock did not become free in time.
-pub(crate) const LOCK_BUSY: i32 = 124;
-/// A wrong setting, or a failure of `dynamo-elector` itself.
-pub(crate) const PROGRAM_FAILED: i32 = 125;
-pub(crate) const ENDED_BY_SIGQUIT: i32 = 128 + 3;
-pub(crate) const ENDED_BY_SIGTERM: i32 = 128 + 15;
 
 /// Returns a command that runs `wrapper` with the command line of `inner` as further arguments. The command runs in the
 /// test's folder, and does not get the environment that was set on `inner`.

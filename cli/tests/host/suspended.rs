@@ -4,10 +4,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Place, Running, descendants, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, descendants, exit, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
-
-use crate::support::LEASE_LOST;
 
 /// The supervisor and its guard are stopped before the command has started, and resume after the lease has expired.
 #[test]
@@ -92,7 +90,7 @@ fn job_that_was_killed_at_its_deadline_is_reported() {
     std::thread::sleep(Duration::from_millis(200));
     supervisor.signal(Signal::CONT);
 
-    assert_eq!(supervisor.code(), LEASE_LOST);
+    assert_eq!(supervisor.code(), exit::LEASE_LOST);
     assert_eq!(place.lines("started").len(), 1);
 }
 

@@ -9,11 +9,10 @@ use std::time::Duration;
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Running, finish, wait_until};
+use dynamo_elector_rig::cli::{Running, exit, finish, wait_until};
 use dynamo_elector_rig::server::{Faults, Response, Server};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::viewer::{Ui, Viewer};
 
 const LEASE: Duration = Duration::from_secs(3);

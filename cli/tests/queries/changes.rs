@@ -2,11 +2,10 @@
 
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Place, Running, on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, exit, on_terminal, wait_until};
 use dynamo_elector_rig::simulated::support::text;
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::wait_until_held;
 
 #[test]
@@ -25,7 +24,7 @@ fn unlock_needs_yes_without_a_terminal() {
     let unlocked = table.run("unlock report --yes --json").ok().json();
     assert_eq!(unlocked["is_record_changed"], true);
     assert_eq!(unlocked["state"], "released");
-    assert_eq!(holder.code(), exit::LOST);
+    assert_eq!(holder.code(), exit::LEASE_LOST);
 
     assert_contains(table.run("unlock report --yes").ok().stdout, "not changed");
     table.run("unlock other --yes").ends_with(exit::NO);

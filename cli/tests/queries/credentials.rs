@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::exit;
 use dynamo_elector_rig::server::{Response, Server};
 use serde_json::json;
 
-use crate::exit;
 use crate::support::untrusted_url;
 
 const CONFIG: &str = "\
@@ -126,7 +126,7 @@ fn wrong_settings_end_the_program_before_any_request() {
     ] {
         let _case = case!(settings);
         let failed =
-            aws.run(&format!("{settings} run --name billing --on-success exit -- true")).ends_with(exit::FAILED);
+            aws.run(&format!("{settings} run --name billing --on-success exit -- true")).ends_with(exit::OWN_ERROR);
         assert_contains(failed.stderr, cause);
         let requests = aws.calls();
         assert!(requests.is_empty(), "{requests:?}");

@@ -10,11 +10,12 @@ use std::time::Duration;
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, Running, finish, guard_of, outlive, program, start_on_terminal, wait_until};
+use dynamo_elector_rig::cli::{
+    Place, Running, exit, finish, guard_of, outlive, program, start_on_terminal, wait_until,
+};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::findings::{assert_result, fix};
 use crate::support::{guard_releases_lease, put_java_heartbeat, wait_for_screen};
 use crate::viewer::{UI, Ui, Viewer};

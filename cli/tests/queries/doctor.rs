@@ -2,9 +2,8 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, finish, on_terminal, program};
+use dynamo_elector_rig::cli::{Place, exit, finish, on_terminal, program};
 
-use crate::exit;
 use crate::findings::{assert_checked, assert_ok_without_fix, assert_result, checks, fix};
 use crate::support::{shut_down, untrusted_url};
 

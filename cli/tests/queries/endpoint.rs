@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::exit;
 use serde_json::json;
-
-use crate::exit;
 
 /// A mock of AWS with the profile `slow`, whose `credential_process` takes this long.
 fn aws_with_slow_profile(delay: Duration) -> Aws {

@@ -1,11 +1,10 @@
 //! `history`: past and present leaders.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::cli::{Place, exit, wait_until};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::{column, shut_down};
 
 /// The terms of an election, the latest first.

@@ -1,9 +1,7 @@
 //! Records whose texts try to control the operator's terminal.
 
-use dynamo_elector_rig::cli::{Done, Place};
+use dynamo_elector_rig::cli::{Done, Place, exit};
 use dynamo_elector_rig::simulated::support::{bytes, number, text};
-
-use crate::exit;
 
 /// A text that clears the screen, forges a row, sets the title and the colour, and reverses the direction of writing.
 const HOSTILE: &str = "a\u{1b}[2J\r\nbilling held\u{1b}]0;x\u{7}\u{9b}31m\u{202e}\u{7f}";

@@ -3,11 +3,10 @@
 
 use dynamo_elector::{Embedded, LockClient, Timing};
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
-use dynamo_elector_rig::cli::{Done, Place, Running, on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Done, Place, Running, exit, on_terminal, wait_until};
 use dynamo_elector_rig::simulated::support::text;
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::assert_starts_with;
 
 /// Starts two candidates for `billing`. `web-1` leads, and `web-2` has the id `second`.

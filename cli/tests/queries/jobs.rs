@@ -5,10 +5,9 @@ use std::time::Duration;
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::{Elector, Embedded, LockClient, ServiceHandle};
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::cli::{Place, exit, wait_until};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::assert_starts_with;
 
 /// Leads `billing` with two jobs: `report`, which has run when this function returns, and `sweep`, which is due on each

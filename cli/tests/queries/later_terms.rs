@@ -4,10 +4,9 @@ use std::fs::File;
 use std::io::Write;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Done, Place, Running, finish_on_terminal, on_terminal, start_on_terminal};
+use dynamo_elector_rig::cli::{Done, Place, Running, exit, finish_on_terminal, on_terminal, start_on_terminal};
 use dynamo_elector_rig::simulated::support::{bytes, record, text};
 
-use crate::exit;
 use crate::support::wait_for_screen;
 
 /// Each `unlock` command that a text quotes. Placeholders are filled in for the first term of `web-1` in `billing`.

@@ -2,10 +2,8 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, finish, program};
+use dynamo_elector_rig::cli::{Place, exit, finish, program};
 use serde_json::Value;
-
-use crate::exit;
 
 #[test]
 fn reports_name_the_file() {

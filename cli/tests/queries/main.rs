@@ -10,7 +10,6 @@ mod credentials;
 mod dead_records;
 mod doctor;
 mod endpoint;
-mod exit;
 mod findings;
 mod history;
 mod hostile;

@@ -1,10 +1,9 @@
 //! The help, its tips, `completions` and `man`.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, Server, finish, program, wait_for};
+use dynamo_elector_rig::cli::{Place, Server, exit, finish, program, wait_for};
 use tempfile::TempDir;
 
-use crate::exit;
 use crate::support::run_without_table;
 
 /// The commands that `--help` lists, except for `help`.
@@ -40,7 +39,7 @@ impl ManPages {
 #[track_caller]
 fn assert_gets_tip(line: &str, tip: &str) {
     let _case = case!(line);
-    let error = run_without_table(line).ends_with(exit::FAILED).stderr;
+    let error = run_without_table(line).ends_with(exit::OWN_ERROR).stderr;
     assert_contains(&error, tip);
     assert_lacks(&error, "similar");
 }
@@ -70,7 +69,7 @@ fn help_is_printed_once() {
 #[test]
 fn command_without_dashes_gets_a_tip() {
     for line in ["run --name e true", "lock k true"] {
-        assert_contains(run_without_table(line).ends_with(exit::FAILED).stderr, "write `--` before the command");
+        assert_contains(run_without_table(line).ends_with(exit::OWN_ERROR).stderr, "write `--` before the command");
     }
 }
 
@@ -174,7 +173,10 @@ fn usage_has_the_name_in_help_errors_and_manual() {
     assert_contains(help, "jobs <NAME> backfill [OPTIONS] <JOB> <FROM> <UNTIL>");
 
     assert_contains(run_without_table("jobs x backfill").ends_with(exit::UNKNOWN).stderr, "jobs <NAME> backfill");
-    assert_contains(run_without_table("cron crontab").ends_with(exit::FAILED).stderr, "cron [OPTIONS] <NAME> <FILE>");
+    assert_contains(
+        run_without_table("cron crontab").ends_with(exit::OWN_ERROR).stderr,
+        "cron [OPTIONS] <NAME> <FILE>",
+    );
 
     assert_contains(ManPages::write().page("dynamo-elector-jobs-backfill").unwrap(), "jobs <NAME> backfill");
 }
@@ -222,5 +224,5 @@ fn name_may_come_first_and_each_server_takes_both_options() {
 
     assert_contains(place.run("cron e crontab --dry-run").ok().stdout, "true");
     // Naming the election both as a positional argument and with `--name` is an error.
-    place.run("cron e crontab --name f").ends_with(exit::FAILED);
+    place.run("cron e crontab --name f").ends_with(exit::OWN_ERROR);
 }

@@ -1,9 +1,7 @@
 //! A command that is almost right does the obvious thing, or names the cause and the right command.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, wait_until};
-
-use crate::exit;
+use dynamo_elector_rig::cli::{Place, exit, wait_until};
 
 #[test]
 fn is_leader_names_the_owner_when_it_is_given_the_id() {
@@ -74,7 +72,7 @@ fn backfill_takes_whole_days_in_the_time_zone_of_the_job() {
 #[test]
 fn unreadable_crontab_is_not_said_to_have_errors() {
     for file in ["missing", "."] {
-        let error = Place::new().run(&["cron", "e", file]).ends_with(exit::FAILED).stderr;
+        let error = Place::new().run(&["cron", "e", file]).ends_with(exit::OWN_ERROR).stderr;
         assert_contains(&error, &format!("can't read the crontab {file}: "));
         assert_lacks(&error, "has errors");
     }

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Place, exit, on_terminal, wait_until};
 
-use crate::exit;
 use crate::viewer::Viewer;
 
 #[test]

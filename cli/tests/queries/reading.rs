@@ -2,10 +2,9 @@
 
 use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Done, Place};
+use dynamo_elector_rig::cli::{Done, Place, exit};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::{column, untrusted_url};
 
 #[test]

@@ -2,10 +2,9 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, Running, wait_for};
+use dynamo_elector_rig::cli::{Place, Running, exit, wait_for};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{shut_down, start_two_shards, wait_until_held};
 use crate::viewer::Viewer;
 

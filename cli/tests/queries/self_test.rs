@@ -5,10 +5,9 @@ use std::sync::Mutex;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Done, Place};
+use dynamo_elector_rig::cli::{Done, Place, exit};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::findings::{assert_checked, assert_result, checks};
 use crate::support::column;
 

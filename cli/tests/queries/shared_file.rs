@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use dynamo_elector::{Embedded, ErrorKind, Lock, LockClient, Timing};
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Done, Place, finish, program, wait_for};
+use dynamo_elector_rig::cli::{Done, Place, exit, finish, program, wait_for};
 use dynamo_elector_rig::simulated::support::text;
-
-use crate::exit;
 
 const TRY_LOCK: &str = "lock k --try -- true";
 
@@ -44,7 +42,7 @@ async fn file_that_is_opened_again_has_one_holder() {
     table.run("table create").ok();
 
     for path in ["locks.db", "./link.db", "file:locks.db"] {
-        try_lock_through(&table, path).ends_with(exit::NOT_ACQUIRED);
+        try_lock_through(&table, path).ends_with(exit::BUSY);
     }
 
     // Other processes still see the holder's writes.
@@ -58,7 +56,7 @@ fn database_of_one_process_is_refused() {
 
     for path in [":memory:", "file::memory:", "file:a?mode=memory", "file:a?nolock=1", "file:"] {
         let _case = case!(path);
-        assert_contains(try_lock_through(&table, path).ends_with(exit::FAILED).stderr, "path of a file");
+        assert_contains(try_lock_through(&table, path).ends_with(exit::OWN_ERROR).stderr, "path of a file");
     }
     assert_eq!(Embedded::open("").unwrap_err().kind(), ErrorKind::InvalidInput);
 
@@ -74,12 +72,12 @@ async fn second_name_of_the_file_is_refused() {
     let second_name = table.path().join("other.db");
 
     fs::hard_link(table.file(), &second_name).unwrap();
-    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "hard link");
+    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::OWN_ERROR).stderr, "hard link");
 
     // Removing the original name amounts to renaming the file while it is in use. A file that is bind-mounted without
     // its folder looks the same to the engine.
     fs::remove_file(table.file()).unwrap();
-    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::FAILED).stderr, "in use");
+    assert_contains(try_lock_through(&table, "other.db").ends_with(exit::OWN_ERROR).stderr, "in use");
     assert_contains(Embedded::open(second_name).unwrap_err(), "in use");
 }
 
@@ -106,7 +104,7 @@ async fn deleted_or_replaced_log_is_noticed() {
         fs::rename(&file, &moved_file).unwrap();
         let expected_cause = match damage {
             Damage::Deleted => {
-                assert_contains(table.run(TRY_LOCK).ends_with(exit::FAILED).stderr, "in use");
+                assert_contains(table.run(TRY_LOCK).ends_with(exit::OWN_ERROR).stderr, "in use");
                 "deleted"
             }
             Damage::Replaced => {

@@ -1,10 +1,8 @@
 //! Short-lived commands, such as those that a system's crontab runs. They start without any knowledge of the table.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::Place;
 use dynamo_elector_rig::cli::aws::Aws;
-
-use crate::exit;
+use dynamo_elector_rig::cli::{Place, exit};
 
 #[test]
 fn lock_of_dead_holder_is_taken_over_without_time_to_wait() {

@@ -2,9 +2,7 @@
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, finish};
-
-use crate::exit;
+use dynamo_elector_rig::cli::{Place, exit, finish};
 
 #[test]
 fn usual_spellings_work_as_the_clean_form() {
@@ -66,5 +64,5 @@ fn doubtful_values_name_their_option_and_cause() {
     table.run("run --name a --on-success exit --stop-timeout 100y --max-term 1000y -- true").ok();
 
     table.run("pause a --yes").ok();
-    assert_contains(table.run("lock --name a --try -- true").ends_with(exit::NOT_ACQUIRED).stderr, "paused");
+    assert_contains(table.run("lock --name a --try -- true").ends_with(exit::BUSY).stderr, "paused");
 }

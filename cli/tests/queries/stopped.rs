@@ -5,9 +5,8 @@ use std::process::Command;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, Server, built_program, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Server, built_program, exit, finish, wait_until};
 
-use crate::exit;
 use crate::support::{shut_down, text_between, wait_until_held};
 use crate::viewer::Viewer;
 

@@ -5,10 +5,9 @@ use std::path::Path;
 use dynamo_elector::Embedded;
 use dynamo_elector::aws_sdk_dynamodb::types::TimeToLiveSpecification;
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
-use dynamo_elector_rig::cli::{Done, Place};
+use dynamo_elector_rig::cli::{Done, Place, exit};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::findings::assert_result;
 use crate::support::run_without_table;
 

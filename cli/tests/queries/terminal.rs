@@ -3,11 +3,10 @@
 use std::io::Write;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, finish_on_terminal, start_on_terminal};
+use dynamo_elector_rig::cli::{Place, exit, finish_on_terminal, start_on_terminal};
 use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
 
-use crate::exit;
 use crate::support::wait_for_screen;
 
 const LEAVE_SCREEN: &str = "\x1b[?1049l";

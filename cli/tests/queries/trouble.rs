@@ -2,9 +2,8 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
 use dynamo_elector_rig::cli::aws::{Aws, Call};
-use dynamo_elector_rig::cli::{Running, wait_until};
+use dynamo_elector_rig::cli::{Running, exit, wait_until};
 
-use crate::exit;
 use crate::support::guard_releases_lease;
 use crate::viewer::{UI, Ui};
 
@@ -18,7 +17,7 @@ fn failed_last_term_needs_attention_until_it_is_retired() {
     let aws = Aws::start();
     aws.write("job", "exit 7");
     aws.assume("candidate");
-    aws.run("run --name billing --restart-limit 1/60s -- sh job").ends_with(exit::TOO_MANY_RESTARTS);
+    aws.run("run --name billing --restart-limit 1/60s -- sh job").ends_with(exit::GAVE_UP);
 
     let problem = "The last term failed with exit code 7";
     assert_contains(aws.run("doctor --name billing").ends_with(exit::NO).stdout, problem);

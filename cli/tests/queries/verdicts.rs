@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::Place;
 use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{Place, exit};
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::{column, put_java_heartbeat, put_past_terms, run_terms, start_two_shards};
 use crate::viewer::Viewer;
 

@@ -3,11 +3,10 @@
 use std::ops::Range;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Done, Place, Remote, Running, finish, wait_for, wait_until};
+use dynamo_elector_rig::cli::{Done, Place, Remote, Running, exit, finish, wait_for, wait_until};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::exit;
 use crate::support::{column, put_past_terms, run_terms};
 use crate::viewer::Ui;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, case};
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::cli::{Place, exit, wait_until};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
 use crate::clients::{Lease, Renewal, metric, sidecar, wait_for_waiters};
@@ -11,9 +11,6 @@ use crate::support::{assert_promise_is_over, assert_status, put_lock_of_dead_hol
 
 const TRY_LOCK: &str = "/v1/locks?name=customer/1";
 const WAIT_FOR_LOCK: &str = "/v1/locks?name=customer/1&wait=15s";
-
-/// The exit status of `lock --try` if the lock is held.
-const EXIT_BUSY: i32 = 124;
 
 #[test]
 fn lock_belongs_to_one_client_until_it_is_released() {
@@ -32,7 +29,7 @@ fn lock_belongs_to_one_client_until_it_is_released() {
         assert_eq!(first.renew(), Renewal::Renewed);
         std::thread::sleep(Duration::from_millis(450));
     }
-    place.run("lock customer/1 --try -- true").ends_with(EXIT_BUSY);
+    place.run("lock customer/1 --try -- true").ends_with(exit::BUSY);
     // Other names are free.
     Lease::take(&one.server, "/v1/locks?name=customer/2").release("");
 
@@ -260,7 +257,7 @@ fn slots_are_shared_with_the_command_line() {
 
     assert_eq!(slots, [0, 1]);
     assert_status(&request_slot(), 409);
-    place.run("lock billing --slots 2 --try -- true").ends_with(EXIT_BUSY);
+    place.run("lock billing --slots 2 --try -- true").ends_with(exit::BUSY);
     assert_eq!(place.run("lock billing --slots 3 -- printenv ELECTION_SLOT").stdout, "2\n");
 }
 

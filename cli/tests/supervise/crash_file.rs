@@ -7,11 +7,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, case};
-use dynamo_elector_rig::cli::{Place, Running, descendants, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, descendants, exit, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::exit;
 use crate::support::{output, signal_survivors};
 
 const WORK: &str = "echo $ELECTION_OWNER >> starts; exec sleep 100";

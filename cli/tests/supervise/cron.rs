@@ -1,12 +1,11 @@
 //! `cron` runs the jobs of a crontab as supervised commands.
 
 use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::cli::{Place, exit, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::cron_support::{reload, start_cron};
-use crate::exit;
 use crate::support::{has_file, output};
 
 /// The job `a`, whose run lasts until the test creates the file `go`.

@@ -6,10 +6,9 @@ use std::collections::HashSet;
 use dynamo_elector::schedule::ScheduleAdmin;
 use dynamo_elector::{Embedded, LockClient, Timing};
 use dynamo_elector_rig::checks::assert_lacks;
-use dynamo_elector_rig::cli::{Place, Running, children, descendants, outlive, wait_for, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, children, descendants, exit, outlive, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use crate::exit;
 use crate::support::{command_line, output, parse_pid, signal_all, signal_survivors};
 
 const JOBS: usize = 8;

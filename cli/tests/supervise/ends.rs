@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, WORKER, children, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, WORKER, children, exit, guard_of, outlive, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::exit;
 use crate::support::{parse_pid, through_shell, with_script, wrapped};
 
 const GUARD_NAME: &str = "elector-guard\n";

@@ -4,10 +4,9 @@
 use std::os::unix::fs::PermissionsExt;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, Running, finish};
+use dynamo_elector_rig::cli::{Place, Running, exit, finish};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{assert_fails, with_script};
 
 /// A script that `SIGTERM` kills.

@@ -4,10 +4,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, Running, WORKER, children, descendants, finish, wait_for, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, WORKER, children, descendants, exit, finish, wait_for, wait_until};
 use rustix::process::{Signal, kill_process};
 
-use crate::exit;
 use crate::support::{assert_fails, has_file, signal_survivors, with_script};
 
 const FILE_OPTIONS: [&str; 4] = ["--token-file", "token", "--leader-file", "leader"];

@@ -1,10 +1,9 @@
 //! The duties of an init process: the program reaps orphans and forwards signals. The suite `host` tests it as PID 1.
 
 use dynamo_elector_rig::checks::case;
-use dynamo_elector_rig::cli::{Place, children, descendants, guard_of, outlive, wait_until};
+use dynamo_elector_rig::cli::{Place, children, descendants, exit, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
-use crate::exit;
 use crate::support::{through_shell, with_script};
 
 #[test]

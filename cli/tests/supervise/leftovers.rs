@@ -1,10 +1,9 @@
 //! Leftovers: processes that are still working when the script that started them has ended.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, Running};
+use dynamo_elector_rig::cli::{Place, Running, exit};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{output, with_script};
 
 /// Leaves a helper that does its work well after the script has ended.

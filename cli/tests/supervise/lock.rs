@@ -4,10 +4,9 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, Running, built_program, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, built_program, exit, finish, wait_until};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{assert_fails, output, with_script, wrapped};
 
 /// Starts `web-1`, and waits until it holds the lock `k`.

@@ -3,11 +3,10 @@
 use std::process::Command;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, finish, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, exit, finish, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::exit;
 use crate::support::{output, with_script};
 
 #[test]

@@ -15,7 +15,6 @@ mod cron_outages;
 mod cron_support;
 mod ctrl_c;
 mod ends;
-mod exit;
 mod exit_codes;
 mod hooks;
 mod init;

@@ -2,10 +2,9 @@
 
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Place, Running};
+use dynamo_elector_rig::cli::{Place, Running, exit};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::assert_fails;
 
 fn start_once(place: &Place, key: &str, script: &str) -> Running {

@@ -4,11 +4,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
-use dynamo_elector_rig::cli::{Place, Running, TIMING, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, TIMING, exit, finish, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::with_script;
 
 #[test]

@@ -3,11 +3,12 @@
 use std::process::Command;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::{Arguments, Place, Running, Server, descendants, finish, outlive, wait_for, wait_until};
+use dynamo_elector_rig::cli::{
+    Arguments, Place, Running, Server, descendants, exit, finish, outlive, wait_for, wait_until,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::exit;
 use crate::support::assert_fails;
 
 const WORKER: &str = r#"

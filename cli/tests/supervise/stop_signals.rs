@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::Place;
+use dynamo_elector_rig::cli::{Place, exit};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{output, through_shell, with_script};
 
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo ready >> log; sleep 100";

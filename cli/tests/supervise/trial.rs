@@ -1,10 +1,9 @@
 //! `run --trial`: a process is ready once its command has worked. The suite `platforms` tests the option in rollouts.
 
 use dynamo_elector_rig::checks::case;
-use dynamo_elector_rig::cli::{Place, Serving, WORKER, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Serving, WORKER, exit, finish, wait_until};
 use rustix::process::Signal;
 
-use crate::exit;
 use crate::support::{assert_fails, with_script};
 
 const KEEPS_RUNNING: &str = "exec sleep 600";

@@ -8,6 +8,7 @@
 pub mod aws;
 mod bash;
 mod done;
+pub mod exit;
 mod http;
 mod journal;
 mod place;
