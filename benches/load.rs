@@ -167,7 +167,7 @@ fn run_jobs() {
     let count = number_from_env("LOAD_JOBS", 25);
     let duration = Duration::from_secs(number_from_env("LOAD_SECONDS", 15));
     let engine = Embedded::in_memory().unwrap();
-    // `Faults` could count the requests too, but its log would take most of the memory.
+    // `testing::Faults` could count the requests too, but its request log would dominate the measured memory.
     let requests = RequestCounter::default();
     let client = Client::from_conf(engine.client().config().to_builder().interceptor(requests.clone()).build());
     let delays: Arc<Mutex<Vec<Duration>>> = Arc::default();

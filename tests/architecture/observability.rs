@@ -124,7 +124,7 @@ impl MetricChecker {
             if word == "by" && rest.starts_with(" (") {
                 grouping_labels = words(before(rest, ")")).collect();
             } else if is_command_line_metric(word) || word == "ALERTS" {
-                // The catalog does not know the labels of these series.
+                // These series are not the library's, so `self.metrics` has no labels to check them against.
                 grouping_labels.clear();
             } else if is_library_metric(word) {
                 let metric = self.metric_of_series(place, word, kind);

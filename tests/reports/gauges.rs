@@ -1,7 +1,7 @@
 //! A metrics recorder that keeps the gauges of each simulated process apart.
 //!
-//! All processes of a story share one thread, and so one recorder. But each lock client records its metrics in a task
-//! of its own, so the current task tells the processes apart.
+//! All simulated processes share one thread, and so one recorder. But each process has a lock client that records its
+//! metrics in a task of its own, so the current task identifies the process.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

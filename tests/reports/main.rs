@@ -1,9 +1,10 @@
 //! Checks that what a process reports is true and arrives in time: its status, transitions, callbacks, health and
 //! gauges.
 //!
-//! Each seed generates a *story*: a sequence of faults, pauses, handoffs, failing work and restarts, with calm periods
-//! in between. Real electors and members of a group run through the story in simulated time. Ten times a second, the
-//! test compares their reports with each other and with the table. [`checker::Property`] lists what must hold.
+//! Each seed generates a *story*: a sequence of faults, pauses, handoffs, failing work and restarts, with fault-free
+//! periods in between. Real electors and members of a shard group run through the story in simulated time. Ten times a
+//! second, the test compares their reports with each other and with the table. [`checker::Property`] lists what must
+//! hold.
 //!
 //! `REPORT_SEEDS=100..200 cargo test --test reports` chooses the seeds.
 
@@ -40,8 +41,8 @@ fn seeds() -> Range<u64> {
     first.parse().unwrap()..end.parse().unwrap()
 }
 
-/// Runs the story of every fourth seed, on the processes that `start` creates. `test_index` chooses the seeds. A
-/// failure shows the violated properties and the story of each seed that has failed.
+/// Simulates this test's share of the seeds, on the processes that `start` creates. A failure shows the violated
+/// properties and the events of each failed seed.
 fn check_seeds<S: System>(test_index: u64, start: impl AsyncFn(u64, GaugeRecorder) -> S) {
     let mut failures = Vec::new();
     for seed in seeds().filter(|seed| seed % TESTS == test_index) {

@@ -1,4 +1,5 @@
-//! Generates the story of a seed, and checks the reports while the story runs.
+//! Runs a seeded random sequence of faults and actions, and meanwhile checks what the processes report about
+//! themselves.
 
 use std::time::Duration;
 
@@ -10,20 +11,20 @@ use crate::network::Network;
 use crate::process::Process;
 use crate::support::{millis, seconds};
 
-/// A story has this many rounds of random events, each followed by a recovery and a calm period.
+/// How many rounds each seed runs. A round has random events, and then none for `RECOVERY_TIME` plus `CALM_TIME`.
 const ROUNDS: usize = 2;
-/// All reports must have recovered within this time after the last fault.
+/// How long the processes may take to report a steady state again after their networks are restored.
 const RECOVERY_TIME: Duration = Duration::from_secs(35);
 const CALM_TIME: Duration = Duration::from_secs(6);
 
-/// Whether the processes have had the time to recover from the last event.
+/// Whether the processes must be in a steady state, because [`RECOVERY_TIME`] has passed without a fault or an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Period {
     Unsettled,
     Calm,
 }
 
-/// The system under test: the processes of a story, and their operator.
+/// The system under test: the simulated processes of one election or shard group, and a simulated human operator.
 pub(crate) trait System {
     /// The processes that have not been shut down.
     fn processes(&mut self) -> Vec<&mut Process>;
@@ -31,14 +32,14 @@ pub(crate) trait System {
     /// Lets the operator or a process take a random action, and returns a description of the action.
     async fn act(&mut self, rng: &mut Rng) -> String;
 
-    /// Compares the present reports of all processes with each other and with the table.
+    /// Checks the state that each process reports now against the other processes and the table.
     async fn check(&mut self, checker: &mut Checker, period: Period);
 
     /// Shuts all processes down.
     fn shut_down(&mut self);
 }
 
-/// Runs the story of `seed`. The error has the violated properties and the story.
+/// Runs the random events that `seed` generates. The error lists the violated properties and the events.
 pub(crate) async fn run(seed: u64, system: impl System) -> Result<(), String> {
     let mut story = Story { system, rng: Rng::with_seed(seed), checker: Checker::new() };
     story.check_for(seconds(3), Period::Unsettled).await;
@@ -67,7 +68,7 @@ struct Story<S> {
 }
 
 impl<S: System> Story<S> {
-    /// Causes a failure of the network or another event, and then checks the reports for a random time.
+    /// Causes a network failure or a random action, and then calls [`System::check`] repeatedly for a random time.
     async fn run_random_event(&mut self) {
         let description = match self.rng.u32(0..5) {
             0..=1 => self.break_network(),

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{reserve_machine, subprocess, successful_output};
 
-/// The first access key that a source returns in [`Mode::Revoked`]. The store refuses this key after the revocation.
+/// The first access key issued in [`Mode::Revoked`]. The mock DynamoDB refuses this key after [`MockAws::revoke`].
 const REVOKED_KEY: &str = "REVOKED0";
 /// How long the creation of the table may take, and then how long the election may take.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ const LEAD_MILLIS_VARIABLE: &str = "CREDENTIALS_LEAD_MILLIS";
 /// What a source of credentials does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Each load takes longer than the timeout of a request.
+    /// Each load of the credentials takes longer than the timeout of a DynamoDB request.
     Slow,
     /// The first two loads fail, and every second load after them.
     Fail,
@@ -57,7 +57,7 @@ enum Mode {
 
 #[derive(Clone, Copy)]
 struct Settings {
-    /// How long each leader must keep its term after the time of the revocation.
+    /// How long each leader must keep its term after the time at which [`Mode::Revoked`] revokes the credentials.
     lead_for: Duration,
     /// How long the credentials of a slow, failing or hanging source are valid.
     lifetime: Duration,

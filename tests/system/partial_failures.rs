@@ -126,7 +126,8 @@ async fn term_goes_on_after_a_short_hang_of_a_proxy_with_http2() {
     const HANG: Duration = Duration::from_millis(3_500);
     let timing = Timing::default();
 
-    // The hang begins this long after the claim. It covers the first heartbeat and at least one of its resends.
+    // The proxy begins to hang this long after the term begins. Each hang covers the first heartbeat and at least one
+    // of its resends.
     let beginnings = [timing.heartbeat() / 10, timing.heartbeat() / 2, timing.heartbeat().mul_f64(0.7)];
     let terms = beginnings.map(async |beginning| {
         let server = Server::start().open_http2_port(DISTANCE);

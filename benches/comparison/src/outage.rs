@@ -19,7 +19,7 @@ const THROTTLING: Errors = Errors { opened_before: u64::MAX, status: 400, code: 
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The client to measure, named as for `run`.
+    /// The client to measure: one of the names that `run --clients` accepts.
     #[arg(long, default_value = "lock")]
     client: String,
     #[arg(long, default_value_t = 1_000)]

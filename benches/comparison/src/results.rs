@@ -35,7 +35,7 @@ pub(crate) struct ScenarioRun {
     pub(crate) name: Scenario,
     pub(crate) date: String,
     pub(crate) revision: String,
-    /// The names and versions of the other clients.
+    /// The names and versions of the lock clients with which this library is compared.
     pub(crate) peers: Vec<String>,
     /// How many clients ran side by side. With 1, they ran one after the other.
     pub(crate) clients_at_once: usize,
@@ -104,7 +104,8 @@ impl Results {
         read().with_context(|| path.display().to_string())
     }
 
-    /// Replaces a scenario for all clients, also for clients that did not take part, so that no row mixes two runs.
+    /// Replaces all measurements of one scenario. A client that is not in `measured` loses its old measurement, so that
+    /// the report never compares numbers from different runs.
     pub(crate) fn replace(&mut self, run: ScenarioRun, mut measured: Vec<Client>) {
         for client in &mut self.clients {
             let new = measured.extract_if(.., |new| new.name == client.name).next();

@@ -1,4 +1,4 @@
-//! Replays a recording to the alarms of `packaging/cloudformation.yaml`, as CloudWatch's manual describes them.
+//! Evaluates the alarms of `packaging/cloudformation.yaml` on recorded metrics, by the rules in CloudWatch's manual.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,13 +15,13 @@ const TEMPLATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/cloudf
 
 /// A line that `--metrics emf` prints.
 struct LogLine {
-    /// The time in the recording, in seconds.
+    /// When the line was printed, in simulated seconds since the start of the [`Recording`].
     time: u32,
     fields: Value,
 }
 
-/// Returns the alarms that fire at any time during the story. Each alarm's name is shortened to the suffix that follows
-/// the election's name, such as `no-leader`.
+/// Returns the alarms that fire within `story`, a range of seconds in `recording`. Each alarm's name is shortened to
+/// the suffix that follows the election's name, such as `no-leader`.
 pub(crate) fn fired_alarms(recording: &Recording, story: &Range<u32>) -> BTreeSet<String> {
     let template = std::fs::read_to_string(TEMPLATE).unwrap().replace("${Election}", NAME);
     let stack = YamlLoader::load_from_str(&template).unwrap().remove(0);
@@ -51,7 +51,7 @@ fn properties_of<'a>(stack: &'a Yaml, resource_type: &str) -> Vec<&'a Yaml> {
     of_type.map(|resource| &resource["Properties"]).collect()
 }
 
-/// Whether an alarm fires during the story, if its metric filter has matched lines at these times.
+/// Whether `alarm` fires within the time range `story`, if its metric filter has matched log lines at `match_times`.
 fn fires(alarm: &Yaml, match_times: &[u32], story: &Range<u32>) -> bool {
     let number = |name: &str| u32::try_from(alarm[name].as_i64().unwrap()).unwrap();
     let matches_are_bad = match (alarm["ComparisonOperator"].as_str().unwrap(), number("Threshold")) {

@@ -54,7 +54,7 @@ fn crash_loop() {
     operator.run(&site, "history").ok();
 }
 
-/// Stops the shell that has last written to the journal, and returns its process id.
+/// Sends SIGSTOP to the worker script that wrote the last line of the file `journal`, and returns its process id.
 fn freeze_worker(site: &Site) -> String {
     let pid = site.aws.table.effects().pop().unwrap().who;
     kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::STOP).unwrap();
@@ -95,7 +95,7 @@ fn frozen_command() {
 /// if an earlier term has left a stale progress file.
 #[test]
 fn progress_check_spares_slow_work() {
-    // This replica runs only to give the operator an address.
+    // This replica runs only because `Operator::at` needs a value for the runbook's placeholder `ADDRESS`.
     let mut site = Site::unmonitored();
     site.start("web-1", "dynamo-elector run billing -- sleep 600");
     let operator = Operator::at("all-is-green-and-no-work-gets-done", &site, "web-1")
@@ -148,7 +148,7 @@ fn two_tables_of_one_name() {
     operator.assert_ran_all("leaderelectiontwoleaders");
 }
 
-/// A test can't block the async runtime of `dynamo-elector` from outside, so the drill suspends the whole process.
+/// A test can't block the async runtime of `dynamo-elector` from outside, so this test suspends the whole process.
 #[test]
 fn unresponsive_process() {
     let mut site = Site::unmonitored();

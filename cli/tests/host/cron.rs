@@ -89,7 +89,7 @@ fn run_of_a_frozen_leader_is_dead_before_the_next_term() {
 
 #[test]
 fn killed_guard_ends_only_its_own_run() {
-    // The parent of a job's shell is the guard of that run.
+    // Each run's shell has its own parent: the guard process, which kills the run when the lease ends.
     let place = place_with_crontab("@every 1s echo $PPID >> a; sleep 100\n@every 1s echo $PPID >> b; sleep 100");
     let _cron = place.cron(&["--timing", "economy"]);
     let guard_of_a = pid_in(&place, "a");
@@ -155,7 +155,8 @@ fn job_that_leaves_a_daemon_each_second_does_not_exhaust_the_machine() {
     }
     place.wait_for_line("output", "because too many runs have left processes behind");
 
-    // `cron` keeps a guard and a daemon for each of 32 runs. At any moment, one more run may be starting or ending.
+    // `cron` lets 32 runs of a job keep background processes. Here each such run has two processes: its `sleep`, and
+    // the guard process that supervises it. At any moment, one more run may be starting or ending.
     let processes = descendants(cron.pid());
     assert_in_range("the number of processes", processes.len(), 60..=72);
     println!("{} processes after {} runs", processes.len(), place.lines("ticks").len());

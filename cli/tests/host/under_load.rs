@@ -20,8 +20,8 @@ fn start_in_own_session(place: &Place) -> Running {
     Running::start(command)
 }
 
-/// When the lease is about to expire, the elector drops the future that supervises the command. On a busy machine, that
-/// can happen after a guard has died, but while the guard's orphans are still alive.
+/// When the lease is about to expire, the elector drops the future that supervises the command. On a busy machine, the
+/// guard process that should kill the command may be dead by then, while the command's processes are still alive.
 #[test]
 fn no_process_survives_on_a_busy_machine() {
     let (_machine, places) = Place::alone(SUPERVISORS);

@@ -331,7 +331,7 @@ fn release_whose_first_start_fails_rolls_out() {
     let length = uptime().saturating_sub(began_at);
     print_measurement(&format!("rollout in {length:?}, at most {:?} without work", site.longest_gap_since(began_at)));
 
-    // The first container of each new pod has ended with 122, the exit status of a failed trial.
+    // Each new pod's container has exited once with status 122, which means that its command failed during `--trial`.
     let codes = pods.kubectl("get pods --output 'jsonpath={..containerStatuses[*].lastState.terminated.exitCode}'");
     assert_eq!(codes, "122 122");
     site.wait_for_report("the new release", |report| !old_pods.contains(&report.host));

@@ -1,4 +1,5 @@
-//! The bounds that `history` and the pages give for the length of a term or a gap, compared with what really happened.
+//! Compares the bounds that `history` and `ui` give for the length of a term, or of a gap between terms, with the true
+//! lengths.
 
 #![allow(clippy::future_not_send, reason = "a test and its clients stay on one thread")]
 
@@ -24,7 +25,7 @@ const HEARTBEAT: f64 = 2.5;
 /// The tolerance of a comparison, in seconds. It is needed because records store whole milliseconds, and because
 /// `history` reads the clock again for each timestamp that it prints.
 const PRECISION: f64 = 0.01;
-/// The step to which `history` rounds its text, in seconds.
+/// The text output of `history` rounds durations to a multiple of this many seconds.
 const ROUNDING: f64 = 0.1;
 /// The number of incidents in a simulated election.
 const INCIDENTS: usize = 3;

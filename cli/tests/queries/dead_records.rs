@@ -1,5 +1,5 @@
-//! Records whose holders died long ago. The views don't read them one by one, and don't report a dead lock as a
-//! problem.
+//! Records whose holders died long ago. `list`, `ui` and `top` don't read them one by one, and don't report a dead
+//! holder's lock as a problem.
 
 #![allow(clippy::future_not_send, reason = "a test and its servers stay on one thread")]
 
@@ -29,7 +29,7 @@ enum Writer {
     Java,
 }
 
-/// How many dead records a large table has. The variable `DEAD_RECORDS` sets another number.
+/// How many records of dead holders a large test table has. The environment variable `DEAD_RECORDS` overrides it.
 fn dead_record_count() -> usize {
     std::env::var("DEAD_RECORDS").map_or(300, |number| number.parse().unwrap())
 }
@@ -217,7 +217,7 @@ async fn long_lease_that_ended_a_day_ago_is_expired_after_one_read() {
     assert_lacks(&status, "problem");
     assert_eq!(take_cost(&aws), Cost { scans: 0, reads_of_dead_records: 1 });
 
-    // The other views don't wait for the lease of five minutes either.
+    // Like `status`, these commands see that the holder is dead without waiting for its lease of five minutes.
     assert_contains(aws.run("history dead").ok().stdout, "died or could not write");
     assert_result(&aws.run("doctor dead --json"), "record", "ok");
     let _watch = aws.table.logged(aws.command("watch dead"));

@@ -129,7 +129,7 @@ fn advice_for_cron_and_serve_names_no_command() {
     }
 }
 
-/// The test runs each fix as it is printed, without the options of the command that has printed it.
+/// Runs each command that `doctor` suggests exactly as printed, without adding the options that `doctor` was given.
 #[test]
 fn printed_commands_reach_the_table_that_was_checked() {
     let table = Place::with_table();

@@ -139,7 +139,7 @@ async fn leader_that_ignores_requests_is_reported() {
     assert_contains(&refusal, "plain lock");
     assert_lacks(&refusal, "older");
 
-    // With a candidate's name, the record looks like that of an election.
+    // The attribute `candidateName` makes the lock's record look like an election's record.
     let update = engine.client().update_item().table_name("locks").key("key", text("billing"));
     update.update_expression("SET candidateName = ownerName").send().await.unwrap();
 

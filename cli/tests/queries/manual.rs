@@ -123,7 +123,7 @@ fn option_of_another_verb_gets_a_tip_and_no_nearest_spelling() {
     assert_gets_tip("cron e crontab --restart never", "have `--restart`: run");
     assert_gets_tip("run e --slots 2 -- true", "have `--slots`: lock");
 
-    // A typo still gets the nearest spelling.
+    // For a misspelled option, the error still suggests the most similar option.
     assert_contains(run_without_table("run e --regoin x -- true").stderr, "--region");
 }
 

@@ -1,4 +1,5 @@
-//! A command that is almost right does the obvious thing, or names the cause and the right command.
+//! Given a slightly wrong command line, the program does what the user meant, or names the mistake and the right
+//! command.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, exit, wait_until};

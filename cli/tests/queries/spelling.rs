@@ -1,4 +1,4 @@
-//! Options and variables as people write them.
+//! Which spellings of options and environment variables the program accepts, warns about, or rejects.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::aws::Aws;
@@ -30,12 +30,12 @@ fn usual_spellings_work_as_the_clean_form() {
     }
     aws.run("jobs --name billing list").ends_with(exit::NO);
 
-    // A file of variables may have Windows line ends.
+    // A value ends with a carriage return if it comes from an environment file with Windows line endings.
     let mut list = aws.command("list");
     list.env("DYNAMO_ELECTOR_TABLE", "locks \r");
     assert_contains(finish(list).ok().stderr, "DYNAMO_ELECTOR_TABLE ends with a carriage return");
 
-    // Only a policy may have a placeholder for its Region. Other commands give an example of a valid Region.
+    // Only `table policy` accepts a placeholder as the Region. Other commands fail, and suggest a valid Region.
     assert_contains(aws.run("table policy candidate --region ${AWS::Region}").ok().stdout, ":${AWS::Region}:");
     assert_contains(aws.run("list --region *").ends_with(exit::UNKNOWN).stderr, "eu-west-1");
 }

@@ -49,7 +49,7 @@ fn repeated_failures_need_attention_while_a_process_leads() {
 fn killed_last_candidate_needs_attention_even_if_its_lease_is_released() {
     let aws = Aws::start();
     aws.write("job", "touch runs; sleep 600");
-    // If the guard can't release the lease, the test waits for the expiry of a short lease.
+    // Where no helper process releases the lease of a killed `run`, the test uses a short lease and lets it expire.
     let timing = if guard_releases_lease() { "" } else { "--timing aggressive" };
     let leader = Running::start(aws.command(&format!("{timing} run --name billing -- sh job")));
     wait_until("the command", || aws.home().join("runs").exists());

@@ -32,7 +32,8 @@ impl Build {
         }
     }
 
-    /// The builds take turns, and the released build has turn 0.
+    /// The build of the `turn`-th process that a test starts. The builds alternate, and process 0 is the released
+    /// build.
     pub(crate) fn of_turn(turn: usize) -> Self {
         Self::BOTH[turn % 2]
     }
@@ -53,7 +54,8 @@ enum End {
 const ENDS: [End; 4] = [End::Shutdown, End::Kill, End::Freeze, End::Request];
 pub(crate) const REPLACEMENTS: usize = 2 * ENDS.len();
 
-/// The work that the processes share. Its commands write journals, and tag each line with the value of `$PROCESS`.
+/// The work that passes from one process to the next. Its commands log their progress to journal files, and tag each
+/// line with the value of `$PROCESS`.
 pub(crate) trait Workload {
     /// The subcommand and the arguments of each process.
     fn arguments(&self) -> Vec<&str>;

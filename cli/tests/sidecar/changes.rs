@@ -126,7 +126,7 @@ fn other_requests_are_served_at_the_limit_of_event_streams() {
     let mut streams = Vec::new();
     for _ in 0..MAX_STREAMS {
         let mut stream = replica.server.open("GET /v1/events", "").unwrap();
-        // The first byte of the response shows that the server has counted the stream.
+        // The first byte of the response shows that the server has counted this stream toward its limit.
         stream.read_exact(&mut [0]).unwrap();
         streams.push(stream);
     }

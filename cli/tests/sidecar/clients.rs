@@ -6,7 +6,7 @@ use dynamo_elector_rig::cli::{Place, Server, Serving, wait_until};
 
 use crate::support::{assert_status, end_of_promise};
 
-/// Starts a sidecar that offers the names `customer/*` and `billing`.
+/// Starts a sidecar whose clients may use the locks and elections named `customer/*` and `billing`.
 pub(crate) fn sidecar(place: &Place, owner: &str) -> Serving {
     place.serve(owner, &["--for-clients", "customer/*", "--for-clients", "billing", "--drain", "1s"])
 }

@@ -1,5 +1,5 @@
-//! Many jobs that are due together. For each of them, `cron` starts a *spare* ahead of time: a guard with a child that
-//! waits to become the job's command.
+//! Many jobs that are due together. For each of them, `cron` prespawns a *spare*: a child process that waits to execute
+//! the job's command, under a *guard* process that kills the command when the lease ends.
 
 use std::collections::HashSet;
 
@@ -32,7 +32,8 @@ fn write_crontab(place: &Place, times: &str) {
     place.write("crontab", &crontab);
 }
 
-/// Starts `cron` with paused jobs, which keep their spares. Also returns the processes that wait to become commands.
+/// Starts `cron` with paused jobs, so that their prespawned processes stay unused. Also returns the IDs of the
+/// processes that wait to execute the jobs' commands.
 fn start_with_spares() -> (Place, Running, Vec<Pid>) {
     // The jobs start as `@manually` and get a schedule only after they are paused, so that none of them runs.
     let place = Place::new();
@@ -90,12 +91,12 @@ fn run_uses_its_spare_and_has_its_own_variables() {
 fn run_whose_spare_was_killed_starts_anew() {
     let (place, cron, parked) = start_with_spares();
     let guards = children(cron.pid());
-    // A guard keeps its child's pipe open until the guard has replaced its own stdin with a socket. The test waits for
-    // that, so that killing the child closes the pipe.
+    // Each process in `parked` shares its stdin pipe with its parent in `guards`, until the parent replaces its own
+    // stdin with a socket. The test waits for that, so that killing the child closes the pipe.
     let stdin = |pid: &Pid| std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap();
     wait_until("the guards", || guards.iter().all(|pid| stdin(pid).to_string_lossy().starts_with("socket:")));
 
-    // The guards are suspended, so they can't report the death of their children before the runs start.
+    // Suspend the parents of `parked`, so that they can't tell `cron` of their children's death before the runs start.
     signal_all(&guards, Signal::STOP);
     outlive(&parked, || signal_all(&parked, Signal::KILL));
     resume_and_check_runs(&place);
@@ -110,7 +111,7 @@ fn no_spare_outlives_a_graceful_stop() {
     let processes = descendants(cron.pid());
     let slow_guard = processes[0];
 
-    // A slow guard delays the exit of `cron`, but not the release of the lease.
+    // A prespawned process that is slow to exit delays the exit of `cron`, but not the release of the lease.
     kill_process(slow_guard, Signal::STOP).unwrap();
     cron.signal(Signal::TERM);
     wait_until("the release", || place.state("e") == "released");
@@ -136,7 +137,7 @@ fn spares_of_a_killed_program_run_nothing_and_release_its_lease() {
 fn spares_end_with_their_term_and_their_crontab() {
     let (place, cron, _) = start_with_spares();
 
-    // A reload replaces the spares, each of which has two processes.
+    // Reloading the crontab replaces the two prespawned processes of each job.
     outlive(&descendants(cron.pid()), || cron.signal(Signal::HUP));
     wait_until("new spares", || descendants(cron.pid()).len() == 2 * JOBS);
 

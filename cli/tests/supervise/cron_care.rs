@@ -1,4 +1,4 @@
-//! A crontab in operation: background work, edits, failures, and requests of operators.
+//! How `cron` handles the background processes of jobs, edits of the crontab, failed runs, and operator requests.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, reload_with_signal, start_cron, wait_for_job};
 use crate::support::{has_file, parse_pid};
 
-/// With these options, the file `leads` exists until the drain begins, and the drain lasts as long as any run.
+/// With these options, the file `leads` exists until the drain begins, and the drain does not time out during a test.
 const LONG_DRAIN: &[&str] = &["--timing", "economy", "--drain", "1h", "--leader-file", "leads"];
 
 /// A job whose command ends immediately, and leaves background work that lasts until the file `go` exists.
@@ -53,8 +53,7 @@ fn background_work_is_stopped_at_the_timeout_and_that_is_told() {
     assert_eq!(report, "timed-out|j|web-1||1|its background processes were stopped at its timeout|working+");
 }
 
-/// The background work is killed at the job's timeout in the first case, and because a signal ends the leader in the
-/// other cases.
+/// The job's background process is killed either at the job's timeout, or because a signal ends `cron`.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn background_work_that_is_killed_shows_as_stopped_and_is_told() {
@@ -129,7 +128,7 @@ fn line_is_edited_during_its_run_then_commented_out_and_restored() {
     place.write("go", "");
     place.wait_for_line("log", "new");
     assert_eq!(place.lines("log")[..3], ["old", "end", "new"]);
-    // The log says which generated name belongs to the command.
+    // `cron` generates a name for an unnamed job, and logs that name with the job's command.
     assert_contains(place.wait_for_line("output", "echo new"), "job=echo-");
 
     reload_with_signal(&place, &cron, Signal::USR2, &format!("# {edited}"));
@@ -172,7 +171,7 @@ fn failure_reaches_the_hook_as_data_and_shows_in_list_and_doctor() {
     let last_line = "$(: > hacked) `: > hacked` \"";
     let crontab =
         format!("#: name=bill retry=1:0s\n@manually seq 100; echo '{last_line}'; exit 7\n#: name=well\n@manually true");
-    // The hook gets the last 20 lines.
+    // The `--on-failure` hook gets the last 20 lines of the job's output.
     let last_numbers: String = (82..=100).map(|number| format!("{number}+")).collect();
     let expected_report = format!("failed|bill|web-1|7|2|exit code 7|{last_numbers}{last_line}+");
 

@@ -57,7 +57,7 @@ fn command_that_was_stopped_or_killed_has_not_succeeded() {
 #[test]
 fn older_key_neither_runs_again_nor_waits_for_a_newer_one() {
     let place = Place::new();
-    // White space around a key does not count.
+    // `--once` ignores white space around its key.
     for key in ["v41", "v42", "v41", " v42\r"] {
         assert_eq!(start_once(&place, key, "echo >> runs").code(), 0);
         // A `lock` without `--once` must keep the stored keys.

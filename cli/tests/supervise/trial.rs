@@ -1,4 +1,5 @@
-//! `run --trial`: a process is ready once its command has worked. The suite `platforms` tests the option in rollouts.
+//! `run --trial`: a process becomes ready only after its command has run for the given time. The suite `platforms`
+//! tests the option in rollouts.
 
 use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::{Place, Serving, WORKER, exit, finish, wait_until};
@@ -8,7 +9,7 @@ use crate::support::{assert_fails, with_script};
 
 const KEEPS_RUNNING: &str = "exec sleep 600";
 
-/// Starts a process with a trial of 1 s, and returns as soon as its server listens.
+/// Starts `run --trial 1s`, and returns as soon as its HTTP server listens, without waiting for readiness.
 fn start(place: &Place, owner: &str, options: &[&str], script: &str) -> Serving {
     let run = ["run", "e", "--trial", "1s", "--stop-timeout", "100ms", "--http", "127.0.0.1:0"];
     place.with_timing("fast").serve_on_port_unready(owner, &[&run, options, &["--", "sh", "-c", script]].concat())
@@ -18,7 +19,7 @@ fn leads(process: &Serving) -> bool {
     process.server.get("/leader").status == 200
 }
 
-/// Waits until the process gives its trial as the reason why it is not ready, and checks all probes.
+/// Waits until `/readyz` says that the command has not yet run for the time of `--trial`, and checks all probes.
 #[track_caller]
 fn assert_trial_is_pending(process: &Serving) {
     wait_until("the reason", || process.server.get("/readyz").body.contains("has not yet run for 1s"));
@@ -46,7 +47,7 @@ fn new_processes_take_turns_and_stay_ready() {
     }
     place.assert_no_overlap();
 
-    // A standby that has passed its trial exits with success.
+    // A follower whose command has already run for the time of `--trial` exits with status 0 on SIGTERM.
     let standby = new.iter_mut().find(|process| !leads(process)).unwrap();
     standby.signal(Signal::TERM);
     assert_eq!(standby.code(), 0);

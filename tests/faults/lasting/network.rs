@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use crate::checks::is_read;
 use crate::support::{between, slow};
 
-/// The write capacity of a partition, with a burst of one second. A write whose condition fails uses capacity too.
+/// The write capacity of a DynamoDB partition: a token bucket that holds one second's worth of writes. A write whose
+/// condition fails uses capacity too.
 #[derive(Clone)]
 pub(super) struct Partition {
     writes_per_second: f64,

@@ -22,7 +22,7 @@ pub use log::{Call, Log};
 use network::{BACKLOG, Handler, Network, Protocol, bind};
 pub use network::{Distance, Errors, Faults, NewConnections, Resets};
 
-/// One port of a store. Dropping a server closes its port, and the store shuts down when its last port is closed.
+/// One port of a mock DynamoDB. Dropping a `Server` closes its port, and the mock shuts down with its last port.
 pub struct Server {
     pub address: SocketAddr,
     /// The number that identifies the requests to this port in the log.
@@ -42,12 +42,12 @@ struct Store {
 }
 
 impl Server {
-    /// Serves a new engine without tables.
+    /// Serves a new in-memory DynamoDB emulator without tables.
     pub fn start() -> Self {
         Self::of(&Embedded::in_memory().unwrap())
     }
 
-    /// Serves an existing engine.
+    /// Serves an existing DynamoDB emulator.
     pub fn of(engine: &Embedded) -> Self {
         let engine = engine.clone();
         Self::with_handler(move |request| request.dispatch(engine.clone()))
@@ -68,7 +68,8 @@ impl Server {
         Self::listen(Arc::new(store), Distance::default(), Protocol::Http1)
     }
 
-    /// Opens another port of the same store. The new port has a network of its own, without faults.
+    /// Opens another port with the same request handler and log. The port has its own simulated network, without
+    /// faults.
     pub fn open_port(&self, distance: Distance) -> Self {
         Self::listen(Arc::clone(&self.store), distance, Protocol::Http1)
     }
@@ -117,7 +118,7 @@ impl Server {
         self.network.open_connections.load(Ordering::Relaxed)
     }
 
-    /// The requests to all ports of the store.
+    /// The requests to this port and to all ports that share its request handler.
     pub fn log(&self) -> &Log {
         &self.store.log
     }

@@ -20,25 +20,25 @@ pub(crate) struct Verdict {
     /// A message for each violation. A run passes only if there is none.
     pub(crate) failures: Vec<String>,
     pub(crate) terms: usize,
-    /// The total time for which processes certainly led.
+    /// The sum over all terms of the time from the first to the last `is_valid()` call that returned `true`.
     pub(crate) time_led: u64,
     pub(crate) overlaps: usize,
     /// The shortest time between two consecutive periods of leadership (see [`Belief`]).
     pub(crate) smallest_gap: Option<u64>,
     pub(crate) fenced: WriteCounts,
-    /// Leaders also send each write without a fence. These counts show what the fence prevents.
+    /// Leaders also send each write without a condition on the fencing token. These counts show what fencing prevents.
     pub(crate) unfenced: WriteCounts,
     /// How many terms ended for each reason.
     pub(crate) end_reasons: BTreeMap<String, usize>,
-    /// The number of leaders that were stopped for a lease or more, before their term had ended.
+    /// How many leaders got SIGSTOP during their term, and stayed suspended for at least one lease duration.
     pub(crate) frozen: usize,
-    /// One entry for each frozen leader that noticed its loss at the first check.
+    /// One entry for each frozen leader whose first `is_valid()` call after SIGCONT returned `false`.
     pub(crate) thaws: Vec<Thaw>,
     pub(crate) failovers: Vec<Failover>,
     pub(crate) jobs: Vec<JobVerdict>,
 }
 
-/// What the table did with the leaders' writes to one item.
+/// The outcomes of either the fenced or the unfenced writes of all leaders.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct WriteCounts {
     pub(crate) accepted: usize,
@@ -91,7 +91,8 @@ fn median_round_trip(evidence: &Evidence) -> u64 {
     round_trips.get(round_trips.len() / 2).copied().unwrap_or(0)
 }
 
-/// Checks that no two processes believed that they led at the same time (I1), and that fencing tokens increase (I2).
+/// Checks that no two processes believed that they led at the same time, and that fencing tokens increase (invariants
+/// I1 and I2 in `docs/internals/rules.md`).
 fn judge_exclusion(evidence: &Evidence, verdict: &mut Verdict) {
     let mut beliefs = evidence.beliefs.clone();
     beliefs.sort_unstable_by_key(|belief| belief.from);
@@ -115,7 +116,8 @@ fn hold_of(belief: &Belief) -> Hold<Process> {
     Hold { holder: belief.process, token: Some(belief.fencing_token), from: belief.from, until: belief.until + 1 }
 }
 
-/// I4: the table accepts no fenced write after a write of a later term, and refuses no other write.
+/// Checks that the table accepts no fenced write after a write of a later term, and refuses no other write (invariant
+/// I4 in `docs/internals/rules.md`).
 fn judge_effects(effects: &[Effect], verdict: &mut Verdict) {
     let mut highest_fenced = 0;
     let mut highest_unfenced = 0;

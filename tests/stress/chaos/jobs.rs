@@ -19,7 +19,7 @@ const AT_MOST_ONCE_PERIOD: Duration = Duration::from_secs(1);
 const AT_LEAST_ONCE_JOB: &str = "each-five-seconds";
 const AT_LEAST_ONCE_PERIOD: Duration = Duration::from_secs(5);
 
-/// The first leader may skip this many occurrences before its first run. The job's record counts them.
+/// How many due times of a job may pass before the job's first run. The job's record counts them as missed.
 const MAX_SKIPPED_BEFORE_FIRST_RUN: u64 = 15;
 
 pub(crate) fn schedule(elector: &Elector, journal: &Arc<Journal>, process: Process) -> Schedule {
@@ -71,7 +71,7 @@ pub(crate) struct JobVerdict {
     pub(crate) repeated: usize,
     /// Occurrences that the job's record reports as missed.
     pub(crate) missed: u64,
-    /// Occurrences that the job's record does not count at all.
+    /// Occurrences that the job's record reports neither as run, nor as unfinished, nor as missed.
     pub(crate) unreported: u64,
 }
 

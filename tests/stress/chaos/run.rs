@@ -32,7 +32,7 @@ const SHUTDOWN_TIMEOUT: u64 = 30 * SECOND;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a fault that must hit the leader waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a replaced process runs beside its successor after SIGCONT.
+/// How long a process that [`Kind::StopAndReplace`] has suspended runs beside its replacement after SIGCONT.
 const TIME_BESIDE_SUCCESSOR: u64 = 3 * SECOND;
 
 struct Replica {
@@ -106,7 +106,7 @@ pub(crate) struct Run {
     pub(crate) failures: Vec<String>,
     /// The records of the scheduled jobs, which [`Run::finish`] reads.
     pub(crate) jobs: Vec<JobStatus>,
-    /// The plan of each entry of `faults`.
+    /// The parameters with which each entry of `faults` was injected, at the same index.
     plans: Vec<Plan>,
     scheduled_ends: Vec<ScheduledEnd>,
     busy_processes: Vec<Child>,
@@ -114,7 +114,7 @@ pub(crate) struct Run {
     replaced_processes: BTreeMap<usize, Child>,
 }
 
-/// The command that starts this test binary in a role of [`super::subprocess_entry_point`].
+/// The command that runs [`super::subprocess_entry_point`] in a child process, as a replica or as CPU load.
 fn child_process(role: &str) -> Command {
     let mut command = subprocess("chaos::subprocess_entry_point");
     command.arg("--test-threads=1").env(ROLE_VARIABLE, role).stdin(Stdio::piped()).stdout(Stdio::null());

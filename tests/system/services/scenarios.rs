@@ -46,7 +46,7 @@ impl Scenario {
         scenario.unwrap_or_else(|| panic!("unknown scenario: {name}"))
     }
 
-    /// `endpoint` is the URL of the test's server, for the scenarios that have no engine of their own.
+    /// `endpoint` is the URL of the parent test's mock DynamoDB. Scenarios with an in-process emulator ignore it.
     pub(super) async fn run(self, endpoint: &str) {
         match self {
             Self::StuckAfterShutdown => block_thread_in_drain(TermEnd::Shutdown, Duration::from_secs(60)).await,
@@ -58,7 +58,7 @@ impl Scenario {
             Self::WorkUnderGuards => work_under_guards().await,
             Self::SpawnTask => spawn_task(endpoint).await,
             Self::CleanShutdown => shut_down_cleanly(endpoint, "locks-up", Duration::ZERO).await,
-            // The longer term gives the test the time to begin the outage.
+            // Leading for 500 ms gives the parent test the time to begin the DynamoDB outage before the shutdown.
             Self::CleanShutdownDuringOutage => {
                 shut_down_cleanly(endpoint, "locks-down", Duration::from_millis(500)).await
             }
@@ -72,7 +72,8 @@ enum TermEnd {
     Partition,
 }
 
-/// The work ends its own term, and blocks its thread for `time` after the cancellation. The drain timeout is 1 s.
+/// Runs a leader that ends its own term by `end`, and blocks its thread for `time` after the cancellation token fires.
+/// The drain timeout is 1 s.
 async fn block_thread_in_drain(end: TermEnd, time: Duration) {
     let engine = Embedded::in_memory().unwrap();
     let faults = Faults::none();
@@ -250,7 +251,7 @@ async fn shut_down_cleanly(endpoint: &str, table: &str, term_length: Duration) {
     let before = Resources::count();
     assert_eq!(before.threads, 0);
 
-    // The keeper ends when its last handle is dropped, at the end of this block.
+    // The lock client's background thread ends when its last handle is dropped, at the end of this block.
     {
         let client = renewing_client(endpoint, &ShortLived::default());
         let builder = LockClient::builder(&client, table).create_table().timing(Timing::aggressive());

@@ -8,7 +8,7 @@ use crate::host::cpus;
 use crate::peer::{Kind, LeaseSettings};
 
 const STEP_SECONDS: Amount = Amount { quick: 10, full: 10 };
-/// A step splits its locks into batches of this size, and acquires the batches concurrently.
+/// The client's locks are split into batches of this size, and the batches are acquired concurrently.
 const LOCKS_PER_BATCH: usize = 4_000;
 /// A resource counts as exhausted at or above this utilization.
 const EXHAUSTED_PERCENT: f64 = 90.0;
@@ -16,7 +16,7 @@ const EXHAUSTED_PERCENT: f64 = 90.0;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) steps: Vec<Step>,
-    /// The step that could not be measured, and its error.
+    /// The number of locks at which an error stopped the measurement, and that error.
     pub(crate) stopped: Option<String>,
 }
 
@@ -32,11 +32,11 @@ pub(crate) struct Step {
 pub(crate) enum Limit {
     /// One thread of the client uses a whole processor.
     Thread,
-    /// Client and harness use all processors of the host.
+    /// The client and the benchmark process that serves its requests together use all processors of the host.
     Host,
     /// Another process uses the processors, so the step is not a measurement of the client.
     Disturbed,
-    /// The harness uses a whole processor.
+    /// The benchmark process that serves the client's requests uses a whole processor.
     Harness,
     /// No processor is exhausted: the client's requests wait for each other.
     Waiting,

@@ -1,4 +1,4 @@
-//! How `cron` reads a released crontab, and how it continues the jobs in the table of a release.
+//! Checks that `cron` parses a crontab as earlier releases did, and continues the jobs in tables that they wrote.
 
 use std::path::Path;
 
@@ -44,7 +44,8 @@ fn job_summaries(folder: &Path) -> Value {
     list["jobs"].as_array().unwrap().iter().map(summarize).collect()
 }
 
-/// Adds the fields of the crontab's records, and the stored values that another release compares with its own values.
+/// Adds to `facts` the fields of the schedule's records. Also adds the values that must be equal across releases,
+/// because a process compares them with its own values.
 fn add_records(facts: &mut Facts, folder: &Path) {
     let engine = Embedded::open(folder.join("locks.db")).unwrap();
     let scan = engine.dispatch("DynamoDB_20120810.Scan", br#"{"TableName":"locks"}"#.to_vec());
@@ -83,8 +84,8 @@ fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
     }
 }
 
-/// The leader that wrote the release's table was killed during a run of the job `test-fba680b5`. Afterwards an operator
-/// triggered the job `bill`.
+/// Runs `cron` on a table that `release` has written. That table's last leader was killed during a run of the job
+/// `test-fba680b5`. Afterwards an operator triggered the job `bill`.
 fn continue_stored_crontab(release: &str) {
     let _case = case!(release);
     let place = stored_table(release);
@@ -129,8 +130,8 @@ fn continue_stored_crontab(release: &str) {
     facts.assert_has_released("cron.txt");
 }
 
-/// Each release wrote its table while the crontab was edited. So the records cover a removed line, a restored line, a
-/// pause that an edited line has inherited, and runs with background processes.
+/// Uses tables that earlier releases wrote while their crontab was edited. The records cover a removed job, a restored
+/// job, a job that stayed paused after an edit of its line, and runs with background processes.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crontab_that_was_edited_goes_on() {

@@ -5,7 +5,7 @@ pub const NO: i32 = 1;
 /// An error has kept the program from answering a query or from making a change.
 pub const UNKNOWN: i32 = 2;
 
-/// The command has failed too often, or has failed its trial.
+/// The supervised command has failed too often, or has failed during the period that `--trial` sets.
 pub const GAVE_UP: i32 = 122;
 /// The lock or the term has ended before the command had finished.
 pub const LEASE_LOST: i32 = 123;

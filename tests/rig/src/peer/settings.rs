@@ -1,4 +1,5 @@
-//! The settings of a peer, and the environment variables that pass the settings to the peer's process.
+//! The settings of a lock client that runs in a child process (a *peer*), and the environment variables that carry
+//! them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -11,7 +12,7 @@ pub struct Settings {
     pub lease: Duration,
     /// The heartbeat interval. With zero, the client sends no heartbeats in the background.
     pub heartbeat: Duration,
-    /// The pause between two reads of a waiting acquisition. `None` for the client's default.
+    /// How often the client polls a lock that it waits for. `None` for the client's default.
     pub poll: Option<Duration>,
     /// The timeout of one attempt of a request. `None` for the default of the client's SDK.
     pub attempt_timeout: Option<Duration>,
@@ -49,7 +50,7 @@ impl Settings {
         let times = [
             ("PEER_LEASE_MS", Some(self.lease)),
             ("PEER_HEARTBEAT_MS", Some(self.heartbeat)),
-            // The comparison's peers read the poll interval from `PEER_POLL_MS`, and the interop peers from
+            // The poll interval has two names: `benches/comparison` uses `PEER_POLL_MS`, and `tests/interop` uses
             // `PEER_REFRESH_MS`.
             ("PEER_POLL_MS", self.poll),
             ("PEER_REFRESH_MS", self.poll),
