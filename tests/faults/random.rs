@@ -1,5 +1,5 @@
-//! Three replicas meet random faults for four minutes per seed. Their leaders write to a resource that checks the
-//! fence.
+//! Injects random faults into three replicas for four minutes per seed. Each leader writes to a resource that uses
+//! fencing to reject deposed leaders.
 
 mod network;
 mod worker;
@@ -26,8 +26,8 @@ fn has_fence_record(seed: u64) -> bool {
     seed.is_multiple_of(2)
 }
 
-/// The time within which a replica must lead after the last fault (I6). No record here belongs to a third party, so the
-/// lease needs no margin.
+/// The time within which a replica must lead after the last fault (I6). The bound omits the extra time that candidates
+/// wait for another lock library's lease, because all replicas use this crate.
 fn liveness_bound(seed: u64) -> Duration {
     let timing = Timing::default();
     let lease_on_slow_clock = timing.lease().div_f64(1.0 - timing.max_drift());
@@ -54,7 +54,8 @@ enum Instruction {
 
 impl Instruction {
     fn random(rng: &mut fastrand::Rng, stage: Stage) -> Self {
-        // The later stages have no pauses, because the election must have a leader at the end.
+        // The stages that run after `Stage::Everything` never pause the election, because it must have a leader at the
+        // end of the test.
         let choices = if stage == Stage::Everything { 0..8 } else { 0..6 };
         match rng.u32(choices) {
             0..=2 => Self::Transfer,
@@ -125,8 +126,8 @@ impl<'a> Election<'a> {
             0..=3 => self.crash_and_restart(index).await,
             4..=9 => self.suspend_leader(),
             10..=21 => self.hand_off(),
-            // Only runs with a fence record stop a clock, because the library guarantees nothing for that fault without
-            // one.
+            // Freezes a machine together with its clock. Only seeds with a fence record get this fault, because the
+            // library guarantees nothing for it otherwise.
             22..=31 if stage == Stage::Everything && has_fence_record(self.world.seed) => {
                 self.replicas[index].stand_still(millis(self.rng.u64(500..20_000)));
             }

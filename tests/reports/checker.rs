@@ -1,4 +1,5 @@
-//! The properties of reports, and for how long each may be violated.
+//! The properties that a process's status, callbacks, health and gauges must have, and for how long each property may
+//! be violated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -8,16 +9,17 @@ use tokio::time::Instant;
 
 use crate::support::{millis, seconds};
 
-/// The time between two checks.
+/// How often the test checks every [`Property`].
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Property {
-    /// What a watcher saw at its last wake-up equals the current status, including `is_leader()`.
+    /// A task that waits for status changes has seen the current status, including `is_leader()`, at its last wake-up.
     WatcherHasSeenStatus,
-    /// No watcher is woken without a change, for example by a heartbeat.
+    /// A task that waits for status changes is not woken without a change, for example by a heartbeat.
     WatcherSleepsInCalm,
-    /// The transitions have consecutive epochs, and replaying them gives the status.
+    /// The transitions that a process reports are numbered consecutively by `epoch`, and applying them in order gives
+    /// the process's current status.
     TransitionsReplayToStatus,
     /// Each term calls `on_elected`, `on_demoted` and `on_released` once, in that order.
     CallbacksPairUp,
@@ -37,11 +39,13 @@ pub(crate) enum Property {
     /// A follower whose reads fail reports an error. If that follower is a candidate, it also reports that it is not
     /// ready.
     FailingReadsAreReported,
-    /// A candidate whose write was denied has an error and is not ready, for as long as its writes are denied.
+    /// A candidate reports an error and is not ready for as long as its writes fail with "access denied".
     DeniedWritesAreReported,
-    /// In a calm period no process has an error, and each candidate is ready.
+    /// After the faults have ended and the processes have had time to recover, no process reports an error, and each
+    /// candidate is ready.
     ErrorsClearInCalm,
-    /// In a calm period all processes name the leader in the table, and their gauges agree with the table.
+    /// After the faults have ended and the processes have had time to recover, each process reports the leader that the
+    /// table records, and its gauges agree with the table.
     ReportsMatchTableInCalm,
 }
 
@@ -59,9 +63,11 @@ impl Property {
             | Self::CallbacksPairUp
             | Self::NoRedirectToItself
             | Self::PauseDoesNotFlicker => Duration::ZERO,
-            // The leader may change during a calm period, and followers learn of the change at their next read.
+            // The leader may change even without faults, and followers learn of that only when they next poll the
+            // table.
             Self::ErrorsClearInCalm | Self::ReportsMatchTableInCalm => seconds(4),
-            // The next read is due within 10 s even after a denial, and a read without a response fails after 8 s.
+            // A process reads the table again within 10 s even after "access denied", and a read without a response
+            // fails after 8 s.
             Self::UnconfirmedPauseIsNotReported | Self::ReadablePauseIsReported | Self::FailingReadsAreReported => {
                 seconds(19)
             }
@@ -76,7 +82,7 @@ struct CheckedValue {
     what: &'static str,
 }
 
-/// Collects the log of events (the story) and the violations for one seed.
+/// Collects the event log and the property violations of the simulation of one seed.
 pub(crate) struct Checker {
     began: Instant,
     /// What has happened, and the first violation of each property.
@@ -92,7 +98,7 @@ impl Checker {
         Self { began: Instant::now(), story: Vec::new(), violated_since: BTreeMap::new(), failed: BTreeSet::new() }
     }
 
-    /// Adds a line to the story.
+    /// Adds a timestamped line to the event log that a failed test prints.
     pub(crate) fn note(&mut self, event: &str) {
         self.story.push(format!("{:6.1} s  {event}", self.began.elapsed().as_secs_f64()));
     }
@@ -102,7 +108,7 @@ impl Checker {
         Checks { checker: self, process, property, applies: true }
     }
 
-    /// The violated properties and the story, if a property was violated.
+    /// Fails if a property was violated. The error lists the violated properties, followed by the event log.
     pub(crate) fn result(self) -> Result<(), String> {
         if self.failed.is_empty() {
             return Ok(());

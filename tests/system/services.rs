@@ -41,7 +41,7 @@ fn subprocess_entry_point() {
 struct Subprocess(Child);
 
 impl Subprocess {
-    /// Starts a scenario that has an embedded engine of its own.
+    /// Starts a scenario that uses its own embedded database instead of a server.
     fn start(scenario: Scenario) -> Self {
         Self::start_with_endpoint(scenario, "")
     }
@@ -94,8 +94,8 @@ impl Subprocess {
     }
 }
 
-/// R7: a blocked thread cannot be dropped. With `abort_on_drain_timeout`, the keeper ends the process after the drain
-/// timeout.
+/// Work that blocks its thread cannot be dropped. With `abort_on_drain_timeout`, the library's background thread
+/// therefore aborts the process after the drain timeout (R7).
 #[test]
 fn stuck_process_aborts_at_drain_timeout() {
     for scenario in [Scenario::StuckAfterShutdown, Scenario::StuckAfterPartition] {
@@ -135,8 +135,8 @@ fn signal_drains_work_and_releases_lease() {
     }
 }
 
-/// R9: when a frozen process continues, its work may be polled before the keeper has fired the cancellation token. So
-/// a guard must check the lease itself.
+/// When a frozen process continues, its work may be polled before the library's background thread has fired the
+/// cancellation token. So `Lock::guard` and `Leadership::guard` must check the lease themselves (R9).
 #[test]
 fn guarded_work_makes_no_step_after_its_process_was_stopped() {
     // Which thread runs first is a matter of chance, so the test uses several processes.
@@ -160,14 +160,14 @@ fn guarded_work_makes_no_step_after_its_process_was_stopped() {
     for (status, output) in exits {
         assert!(status.success(), "the process ended with {status}: {output}");
         assert_contains(&output, "both guards have failed");
-        // One such step is allowed, because SIGSTOP may arrive after a guard has checked the lease but before it polls
-        // the work.
+        // The work may be polled once without the lease, because SIGSTOP may arrive after `guard()` has checked the
+        // lease but before it polls the work.
         assert!(output.matches("a step without the lease").count() <= 1, "{output}");
     }
 }
 
-/// A frozen leader is replaced. After SIGCONT only the cancellation token tells its work of the loss, and the work must
-/// then abort the task that it has spawned.
+/// A frozen leader is replaced. After SIGCONT, only the cancellation token tells its work that the leadership is lost.
+/// The work must then abort the task that it has spawned.
 #[test]
 fn work_stops_its_task_after_its_process_was_stopped() {
     let server = Server::start();

@@ -1,4 +1,5 @@
-//! The scenarios: one function each, and a fresh engine for each client.
+//! The benchmark's scenarios. Each scenario is a function that measures one lock client against a fresh embedded
+//! database.
 
 mod claims;
 pub(crate) mod contention;

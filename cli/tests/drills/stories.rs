@@ -1,6 +1,7 @@
-//! The scenarios ("stories") that `incidents.rs` tests. Each story begins with replicas that have worked for a while.
+//! The scenarios that `incidents.rs` tests. Each scenario begins with replicas that have worked for a while.
 //!
-//! All durations are seconds of the [`Recording`]'s stretched time.
+//! All durations are simulated seconds: a [`Recording`] scrapes the metrics of real processes, and treats the values as
+//! lasting for the given duration.
 
 use std::ops::{Deref, DerefMut};
 
@@ -11,7 +12,7 @@ use crate::recording::{LEADS, MAP_ERRORS, NEXT_RUN, Recording};
 use crate::site::REPLICAS;
 
 pub(crate) const MINUTE: u32 = 60;
-/// How long an incident lasts, unless its story says otherwise.
+/// The default length of an incident, in simulated seconds.
 const INCIDENT: u32 = 13 * MINUTE;
 /// The seconds that Kubernetes waits before each restart of a container that keeps exiting.
 const BACKOFF: [u32; 7] = [10, 20, 40, 80, 160, 300, 300];
@@ -102,7 +103,8 @@ impl Service {
         let sign_of_life = if self.kind == Kind::Shards { MEMBERS } else { "leader_election_requests_total" };
         self.wait_until("a start", |live| live.value(owner, sign_of_life) > 0.0 || !live.is_running(owner));
 
-        // A sidecar is paused until its first check has passed. A recording would stretch that moment over minutes.
+        // A sidecar reports a pause until its `--check` command first succeeds. Wait for that success, because a scrape
+        // taken earlier would record the pause for minutes of simulated time.
         if self.kind == Kind::Sidecar {
             self.wait_until("the first check", |live| live.value(owner, PAUSED) < 1.0);
         }
@@ -217,7 +219,7 @@ impl Service {
         self.wait_until("the pause", |live| live.total(OPERATOR_PAUSED) >= BOTH_REPLICAS);
     }
 
-    /// Records requests that keep failing for the length of an incident.
+    /// Records the metrics for [`INCIDENT`] seconds, during which the replicas' requests to the table keep failing.
     fn record_failing_requests(&mut self) {
         let failed_requests = match self.kind {
             Kind::Shards => MAP_ERRORS,
@@ -270,7 +272,7 @@ pub(crate) fn processes_crash_after_20_s_of_work(service: &mut Service) {
     });
 }
 
-/// `run` exits at its restart limit.
+/// The supervised command fails at each start, until `dynamo-elector run` reaches its restart limit and exits.
 pub(crate) fn command_fails_at_once(service: &mut Service) {
     service.redeploy_with("--restart-limit 2/1h");
     crash_loop(service, |service| {
@@ -282,7 +284,7 @@ pub(crate) fn command_fails_at_once(service: &mut Service) {
     });
 }
 
-/// `run` exits with its command, so no scrape sees a failure.
+/// `dynamo-elector run` exits as soon as its command fails, so no scrape of its metrics sees the failure.
 pub(crate) fn command_fails_after_20_s_and_run_exits(service: &mut Service) {
     service.redeploy_with("--restart never");
     crash_loop(service, |service| {
@@ -307,8 +309,8 @@ impl ShortTerms {
     fn record(&self, service: &mut Service) {
         service.redeploy_with(&format!("--restart-limit 100/1s {}", self.options));
 
-        // `repeat_for` measures how much each process's fencing token rises in a cycle. So each process that leads in
-        // the cycle must already have a fencing token before the cycle begins.
+        // `repeat_for` runs its closure once, and extrapolates the rise of each process's fencing token. So each
+        // process that leads in the closure must already have a fencing token before the closure runs.
         service.wait_for_work();
         self.begin_next_term(service);
 
@@ -347,7 +349,8 @@ pub(crate) fn check_of_serve_fails(service: &mut Service) {
     service.record_for(INCIDENT);
 }
 
-/// Deploys a job that fails like [`WORK`]. The job runs each second, and the recording shows one run per minute.
+/// Deploys a job that fails while the file `broken` exists, and once when the file `fail` is created. The job runs each
+/// real second, which the recorded metrics show as one run per simulated minute.
 fn deploy_fallible_job(service: &mut Service) {
     service.site.aws.write("crontab", "#: name=invoices\n@every 1s test ! -e broken && ! rm fail\n");
     service.redeploy();
@@ -376,7 +379,8 @@ pub(crate) fn job_fails_once(service: &mut Service) {
     service.record_for(INCIDENT);
 }
 
-/// Waits until `metric` counts all shards, and then records further failures for the length of an incident.
+/// Waits until the gauge `metric` reaches [`SHARD_COUNT`]. Then records the metrics for [`INCIDENT`] seconds, during
+/// which the shards keep failing.
 fn record_failing_shards(service: &mut Service, metric: &str) {
     service.wait_until(metric, |live| live.total(metric) >= SHARD_COUNT);
     service.repeat_for(INCIDENT, |live| {
@@ -390,7 +394,8 @@ pub(crate) fn shards_fail_at_once(service: &mut Service) {
     record_failing_shards(service, "leader_election_shards_stalled");
 }
 
-/// The work fails after 11 s. This covers any failure after 10 to 60 s of work, because a member treats those alike.
+/// Each shard's work fails after 11 s. This covers any failure after 10 to 60 s, because such work has run too long to
+/// count as stalled, and too briefly to count as healthy.
 pub(crate) fn shards_fail_after_a_while(service: &mut Service) {
     service.site.aws.write("work", "sleep 11; exit 3");
     service.redeploy();
@@ -469,7 +474,7 @@ pub(crate) fn one_replica_keeps_crashing(service: &mut Service) {
     }
 }
 
-/// `web-1` has all the work when its check begins to fail.
+/// `web-1` leads, or owns all shards, when its `--check` command begins to fail.
 pub(crate) fn work_fails_on_one_replica(service: &mut Service) {
     service.stop_all();
     service.start_with("web-1", "--check 'test ! -e sick' --check-every 1s --check-failures 1");

@@ -67,7 +67,7 @@ enum Fault {
     Reload,
 }
 
-/// A line of the journal.
+/// A line of the file `journal`, to which the jobs append when they run.
 #[derive(Debug)]
 struct Line {
     job: String,

@@ -1,4 +1,4 @@
-//! Limits of processes, files and system calls.
+//! Tests `dynamo-elector` under resource limits on processes and files, and on a kernel that lacks a system call.
 
 use std::process::Command;
 use std::time::Duration;
@@ -30,8 +30,8 @@ fn supervisor_kills_what_a_dead_guard_has_left_without_a_new_thread() {
     outlive(&descendants(leader.pid()), || kill_process(guard_of(&leader), Signal::KILL).unwrap());
 }
 
-/// A supervisor that can't open files can't search `/proc` for the orphans of its dead guard. So the supervisor must
-/// hold the lease until it can open files again.
+/// If the guard process between `run` and its command dies, `run` must find the command's processes in `/proc` to kill
+/// them. That search opens files, so `run` must hold the lease until it can open files again.
 #[test]
 fn lease_is_held_while_no_file_can_be_opened() {
     let place = Place::new();

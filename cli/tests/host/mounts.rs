@@ -40,8 +40,8 @@ fn run_script_beside_dead_mount(script: &str) -> i32 {
     run_beside_dead_mount(&place, &shell)
 }
 
-/// The guard searches `/proc` for the command's daemons, and so does the supervisor if the guard is dead. That search
-/// must still work after the command has unmounted `/proc`.
+/// `run` has a child, the guard process, which searches `/proc` for the command's daemons to kill them. If the guard is
+/// dead, `run` searches itself. Both searches must still work after the command has unmounted `/proc`.
 #[test]
 #[ignore = "needs root"]
 fn daemon_dies_although_proc_is_unmounted() {
@@ -113,8 +113,8 @@ fn lease_is_held_while_a_process_cannot_be_killed() {
     assert_eq!(run_script_beside_dead_mount(script), exit::BUSY, "the second `lock` must time out");
 }
 
-/// `cat` blocks on the dead mount, and can die only after the forced unmount. Meanwhile the supervisor can't log,
-/// because the command has filled their shared output pipe, which nobody reads.
+/// `cat` blocks on the unresponsive mount, and can die only after the forced unmount. Meanwhile the first `lock` can't
+/// log, because `yes` has filled their shared output pipe, which nobody reads.
 #[test]
 #[ignore = "needs root and /dev/fuse"]
 fn lease_is_released_when_the_process_is_dead_after_all() {

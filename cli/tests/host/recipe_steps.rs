@@ -1,5 +1,5 @@
-//! The shell and Python recipes of the manual, when a deploy comes during a step, and when a command fails. These tests
-//! need `jq`.
+//! Tests how the shell and Python examples in `docs/` behave when SIGTERM arrives in the middle of their work, and when
+//! a command fails. These tests need `jq`.
 
 use std::process::Command;
 

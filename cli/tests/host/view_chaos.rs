@@ -26,9 +26,9 @@ use truth::{Claim, Statement, now};
 
 const WORKER: &str = r#"while true; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN main" >> journal; sleep 0.1; done"#;
 const QUERIES: [&str; 4] = ["status e", "history e", "list", "doctor e"];
-/// The names of all views, in alphabetical order.
+/// The commands and web pages that show the election's state, in alphabetical order.
 const VIEWS: [&str; 8] = ["doctor", "history", "list", "pages of run", "status", "top", "ui", "watch"];
-/// The milliseconds that `watch` may need after a suspension to correct its last line.
+/// The milliseconds that a suspended `watch` process may need after it resumes to print the current state.
 const CATCH_UP: u64 = 2_000;
 
 /// What happens to the leader.
@@ -36,12 +36,14 @@ const CATCH_UP: u64 = 2_000;
 enum Fault {
     Stop,
     Kill,
-    /// The leader's guard can't release the lease, because it has no network.
+    /// Partitions the leader from the table and then kills it, so that its surviving guard process can't release the
+    /// lease.
     CutOffAndKill,
     CutOff,
 }
 
-/// The state that the threads of the test share. One thread disturbs the workers, and the others are viewers.
+/// The state that the test's threads share. One thread injects faults into the replicas, and the other threads record
+/// what commands such as `status` and `top` report.
 struct Experiment {
     aws: Aws,
     table: Server,
@@ -67,7 +69,8 @@ impl Experiment {
         !self.is_over.load(Ordering::SeqCst)
     }
 
-    /// Records what a view has claimed. Each claim must have been true at some time between `from` and now.
+    /// Records what the command or page `view` has reported about the election. Each claim must have been true at some
+    /// time between `from` and now.
     fn record(&self, view: &'static str, from: u64, claims: Vec<Claim>) {
         let until = now();
         self.statements.lock().unwrap().extend(claims.into_iter().map(|claim| Statement { view, from, until, claim }));
@@ -124,8 +127,8 @@ impl Experiment {
         self.is_over.store(true, Ordering::SeqCst);
     }
 
-    /// Alternately lets a viewer run, and cuts it off or suspends it. While the viewer is not suspended, `read_view` is
-    /// called four times a second, with the time at which the viewer was last resumed.
+    /// Alternately lets the process `viewer` run, and partitions it from the table or suspends it. While the process is
+    /// not suspended, calls `read_view` four times a second, with the time at which the process was last resumed.
     fn disturb_viewer(&self, mut rng: Rng, network: &Server, viewer: &Running, mut read_view: impl FnMut(u64)) {
         let mut keep_reading = |duration: Duration, resumed_at: u64| {
             let end = Instant::now() + duration;
@@ -274,6 +277,7 @@ fn no_view_contradicts_the_journal() {
     let history = place.run("history e --json").json();
     let statements = experiment.statements.lock().unwrap();
     truth::assert_all_true(&statements, &place.effects(), &history);
-    // `Claim::Unknown` is always true, so a view that claims nothing else would pass unnoticed.
+    // `assert_all_true` always accepts `Claim::Unknown`, so check that each command and page has also reported
+    // something definite.
     assert_eq!(truth::views_that_name_a_leader_or_none(&statements), VIEWS);
 }

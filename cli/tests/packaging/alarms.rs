@@ -136,8 +136,8 @@ fn leader_or_owner_of_shards_counts_as_working_and_other_lines_as_zero() {
     assert_contains(read(TERRAFORM_MODULE), r#"default_value = "0""#);
 }
 
-/// The suite `drills` replays whole incidents to these filters. This test shows that the log of an ECS template has the
-/// fields that the filters need.
+/// Checks only that a task of an ECS template logs the fields that the CloudWatch metric filters need. The test suite
+/// `drills` checks the filters against whole incidents.
 #[test]
 fn failed_work_and_pauses_match_their_alarms() {
     let fails_once = "trap 'exit 0' TERM; echo >> runs; [ -e failed ] || { touch failed; exit 3; }; sleep 600 & wait";

@@ -136,7 +136,7 @@ fn policies_are_those_of_iam() {
     }
     assert_eq!(policies.len(), roles.len());
 
-    // Terraform reads the files, and replaces the table's ARN in them.
+    // The Terraform module reads the policy files in `iam/`, and replaces the table's ARN in them.
     let terraform = read(TERRAFORM_MODULE);
     assert_contains(&terraform, "${path.module}/../../iam");
     assert_contains(&terraform, &format!("\"{TABLE_ARN}\""));

@@ -1,4 +1,4 @@
-//! Each verb and flag runs under exactly the policies that the table in `iam/README.md` names for it.
+//! Runs each subcommand and flag under exactly the IAM policies that the table in `iam/README.md` names for it.
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -133,12 +133,12 @@ fn account() -> Aws {
     aws
 }
 
-/// The server of a command with the address `unix:http`.
+/// The HTTP server of a command that listens on `unix:http`.
 fn http_server(aws: &Aws) -> Server {
     Server::Unix(aws.home().join("http"))
 }
 
-/// Makes the table enforce the policies of a command line, and returns the command.
+/// Makes the AWS mock enforce the IAM policies that `iam/README.md` names for `line`, and returns `line` as a command.
 fn under_its_policies(aws: &Aws, line: &str) -> Command {
     let name = if line.contains("counted") { "counted" } else { "billing" };
     let policies = policies_for(line);
@@ -186,7 +186,7 @@ fn assert_all_allowed(aws: &Aws, lines: &[&str]) {
     }
 }
 
-/// Starts a process with all permissions, and waits for its work.
+/// Starts a process with all permissions, and waits until its script has written to the file `worked`.
 fn start_work(aws: &Aws, line: &str) -> Running {
     let running = aws.table.logged(aws.table.with_timing("fast").command(line));
     aws.table.wait_for_line("worked", "");

@@ -1,4 +1,4 @@
-//! `jobs`, for the schedule of a leader that runs in the test's process.
+//! Tests the subcommand `jobs` against a schedule whose leader runs in the test's process.
 
 use std::time::Duration;
 

@@ -8,7 +8,8 @@ use dynamo_elector_rig::cli::{Done, Place, Running, finish, program, wait_for, w
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// Whether the guard process releases the lease of a killed `run`. The portable guard lets that lease expire.
+/// Whether the lease of a killed `run` is released by its surviving child, the guard process. Only the guard's Linux
+/// implementation does that. The portable implementation lets the lease expire.
 pub(crate) fn guard_releases_lease() -> bool {
     cfg!(target_os = "linux") && std::env::var_os("DYNAMO_ELECTOR_PORTABLE_GUARD").is_none()
 }

@@ -1,4 +1,5 @@
-//! Both builds with `lock --once`, `--crash-file` and `serve --for-clients`, and what `doctor` says about their locks.
+//! Tests that an earlier release and the current build interoperate in `lock --once`, `--crash-file` and
+//! `serve --for-clients`, and what `doctor` says about their locks.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 use rustix::process::Signal;

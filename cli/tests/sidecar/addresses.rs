@@ -42,7 +42,8 @@ fn usual_spellings_listen_on_this_machine_alone() {
 
         let address = tcp_address(&replica);
         assert!(address.starts_with("127.0.0.1:"), "the server listens on {address}");
-        // The rig also connects to 127.0.0.1 if the server listens on all interfaces, so only the log shows the host.
+        // `tcp_address` also gives 127.0.0.1 if the server listens on all interfaces, so only the log shows the bound
+        // address.
         assert_contains(place.wait_for_line(&format!("{name}.log"), "HTTP on "), "http://127.0.0.1:");
     }
 }

@@ -192,7 +192,8 @@ fn release_of_a_term_is_answered_when_the_table_has_it() {
     let one = place.with_timing("economy").serve("one", &["--for-clients", "billing"]);
     let lease = Lease::take(&one.server, WAIT_FOR_TERM);
 
-    // The table delays the release. A sidecar that responded early would be killed before its write.
+    // Blocking the table delays the write that releases the lease. A sidecar that responded without waiting for that
+    // write would be killed before the write is applied.
     let stall = place.block_table();
     std::thread::scope(|scope| {
         scope.spawn(move || {

@@ -27,8 +27,8 @@ pub(crate) fn assert_promise_is_over(promised_until: Instant) {
     assert!(now > promised_until, "{:?} of the promise remain", promised_until - now);
 }
 
-/// Writes the record of a lock whose holder sends no heartbeats. The record's version contains no time, so the holder
-/// looks dead from the start.
+/// Writes the record of a lock whose holder sends no heartbeats. Its `recordVersionNumber` contains no heartbeat
+/// timestamp, so the holder looks dead from the start.
 pub(crate) fn put_lock_of_dead_holder(place: &Place, name: &str, lease: &str) {
     let record = [("key", name), ("ownerName", "dead"), ("leaseDuration", lease), ("recordVersionNumber", "v")];
     tokio::runtime::Runtime::new().unwrap().block_on(place.put_texts(&record));

@@ -48,7 +48,8 @@ async fn work(name: &str) {
     std::future::pending().await
 }
 
-/// Returns `None` if the campaign finds a leader. A campaign reads the record only after it has read the crash file.
+/// Campaigns, and returns `None` if another elector leads. A campaign reads the crash file before the election's
+/// record, so `None` also means that the campaign has already read the crash file.
 async fn lead_or_follow(elector: &Elector) -> Option<Leadership> {
     let knows_leader = || {
         let status = elector.status().latest();

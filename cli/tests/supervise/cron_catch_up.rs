@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// The job logs when each run was due. One run then waits for as long as the file `hold` exists.
+/// A crontab whose job logs when each run was due, and then blocks for as long as the file `hold` exists.
 const CATCHES_UP_ALL: &str = "#: name=j catch-up=all\n\
     @every 2s echo $JOB_SCHEDULED_AT >> log; if test -e hold; then echo >> held; fi; while test -e hold; do sleep 0.05; done";
 const PERIOD: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Signals that other processes send, and what the log says about the stop.
+//! Tests how `dynamo-elector` stops when another process sends it a signal, and what it logs about stopping.
 
 use std::time::Duration;
 

@@ -16,14 +16,14 @@ pub struct Hold<H> {
     pub holder: H,
     /// The fencing token. `None` for a client that has none.
     pub token: Option<u64>,
-    /// The holder had begun by this time.
+    /// The holder had acquired the lease by this time.
     pub from: u64,
-    /// The holder had not ended before this time. The next holder may begin exactly at this time.
+    /// The holder's term had not ended before this time. The next term may begin exactly at this time.
     pub until: u64,
 }
 
 impl<H> Hold<H> {
-    /// A single sighting of a holder that was active at the time `at`.
+    /// A single observation that `holder` held the lease at the time `at`.
     pub fn at(holder: H, token: u64, at: u64) -> Self {
         Self { holder, token: Some(token), from: at, until: at + 1 }
     }
@@ -98,7 +98,7 @@ pub fn overlaps<H: Clone>(holds: &[Hold<H>]) -> Vec<Overlap<H>> {
     found
 }
 
-/// All overlaps, and all fencing tokens that did not rise (I1, I2).
+/// Finds the terms that overlap (I1), and the terms whose fencing token is not greater than an earlier term's (I2).
 pub fn violations<H: Clone>(holds: &[Hold<H>]) -> Vec<Violation<H>> {
     let mut found: Vec<_> = overlaps(holds).into_iter().map(Violation::Overlap).collect();
 

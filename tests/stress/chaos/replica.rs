@@ -31,11 +31,12 @@ pub(crate) const JOURNALS_VARIABLE: &str = "CHAOS_JOURNALS";
 
 /// The interval between two checks of the leadership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// If the checking thread does not run for longer than this, the journal gets the result of the next check.
+/// An `is_valid()` call is logged in the journal if the call, or the gap before it, took longer than this.
 const LONG_PAUSE: u64 = 50 * MILLISECOND;
-/// The limit of effects in flight, so that they do not pile up if the network loses everything.
+/// Limits the leader's writes in flight, so that they do not pile up if the network loses everything.
 const MAX_IN_FLIGHT: usize = 64;
-/// The share of effects that are sent late, up to two leases after the check of the leadership.
+/// The share of the leader's writes that are deliberately delayed, by up to two lease durations after the leader has
+/// checked its leadership.
 const LATE_SHARE: f64 = 0.15;
 
 /// Ends this process when its parent ends or is killed, even if this process is stopped.
@@ -111,9 +112,10 @@ fn client_without_retries(endpoint: &str) -> Client {
     Client::from_conf(config.build())
 }
 
-/// Calls `is_valid()` continuously, on a thread outside the runtime. A belief lasts from the end of the first check
-/// that returned `true` to the start of the last such check. So a pause within a check cannot make a belief too long.
-/// The last check begins after `has_shut_down` was set.
+/// Records the periods in which this process believes that it leads, by calling `is_valid()` continuously on a thread
+/// outside the runtime. A period lasts from the end of the first call that returned `true` to the start of the last
+/// such call, so that a freeze during a call cannot lengthen the period. The last call begins after `has_shut_down` was
+/// set.
 fn record_beliefs(elector: &Elector, journal: &Arc<Journal>, has_shut_down: &AtomicBool, runtime: &Handle) {
     let mut view = None;
     let mut believed_since = None;
@@ -188,7 +190,7 @@ fn record_cancellation(view: &LeadershipView, journal: &Arc<Journal>, runtime: &
     std::thread::spawn(move || futures::executor::block_on(on_thread));
 }
 
-/// The work of a leader, which writes to the table of effects every 50 to 100 ms.
+/// The work of a leader: every 50 to 100 ms it writes to a second table, which represents the application's data.
 struct Writer {
     client: Client,
     journal: Arc<Journal>,

@@ -151,7 +151,7 @@ fn in_a_loop(client: &Client, workers: Workers) -> Option<String> {
     Some(format!("{}, {:.0}, {}; {in_use:.0} %; {price:.1} µ$", turns.min, turns.mean, turns.max))
 }
 
-/// Identifies one load of the scenario `overload`.
+/// Selects one measurement of the scenario `overload`, by the number of clients and the rate of callers.
 struct Offered {
     clients: usize,
     times_capacity: f64,
@@ -177,13 +177,13 @@ fn memory(round: &Round) -> String {
     format!("{:.1} / {:.0}", round.resident_kib_per_lock, round.resident_mib)
 }
 
-/// All tables that have a figure, each after a blank line.
+/// Renders each of `TABLES` that has a measured value, with a blank line before each table.
 pub(super) fn all(clients: &[Client]) -> String {
     let tables = TABLES.iter().filter_map(|(title, rows)| table(title, rows, clients));
     tables.map(|table| format!("\n{table}")).collect()
 }
 
-/// One table, without the rows and columns that have no figure. `None` if no client has a figure.
+/// Renders a table, without the rows and columns that have no measured value. `None` if the table would be empty.
 fn table(title: &str, rows: Rows, clients: &[Client]) -> Option<String> {
     let has_figure = |client: &&Client| rows.iter().any(|(_, figure)| figure(client).is_some());
     let clients: Vec<&Client> = clients.iter().filter(has_figure).collect();

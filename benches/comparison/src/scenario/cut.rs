@@ -1,4 +1,4 @@
-//! Cuts off a holder of several locks from the network. Measures when the holder is informed of each loss, and
+//! Cuts off a holder of several locks from the network. Measures when the holder learns that it has lost each lock, and
 //! whether another client had already acquired the lock by then.
 
 use std::collections::HashMap;
@@ -32,23 +32,24 @@ pub(crate) struct Measurement {
     pub(crate) repetitions: usize,
     /// The errors of failed repetitions, which were repeated.
     pub(crate) failed: Vec<String>,
-    /// The locks of all repetitions.
+    /// The number of locks, summed over all repetitions.
     pub(crate) locks: usize,
-    /// Seconds from when the holder sent its last acknowledged heartbeat until it learned of the loss. Locks whose loss
-    /// the holder never noticed are left out.
+    /// Seconds from when the holder sent its last acknowledged heartbeat until it learned that it had lost the lock.
+    /// Locks whose loss the holder never noticed are left out.
     pub(crate) informed_after: Summary,
-    /// Locks whose holder was not informed within `observed_seconds`.
+    /// The number of locks whose loss the holder did not notice within `observed_seconds`.
     pub(crate) never_informed: usize,
     /// How long the holder was observed after the last takeover.
     pub(crate) observed_seconds: f64,
-    /// `None` unless the client promises when it reports a loss.
+    /// `None` unless the client guarantees a deadline for reporting a lost lock.
     pub(crate) promise: Option<PromiseCheck>,
-    /// Seconds from when the holder was informed until the takeover was applied, for the locks without an overlap.
+    /// Seconds from when the holder learned that it had lost a lock until another client took that lock over. Locks
+    /// that count in `overlaps` are left out.
     pub(crate) margin_seconds: Summary,
-    /// Locks that were taken over before their holder was informed.
+    /// The number of locks that another client took over before the holder learned that it had lost them.
     pub(crate) overlaps: usize,
-    /// Seconds for which both clients claimed the lock, for the locks with an overlap. If the holder was never
-    /// informed, the overlap ends with the observation.
+    /// Seconds for which both clients believed that they held a lock, for the locks in `overlaps`. If the holder never
+    /// noticed that it had lost the lock, the time counts until the benchmark stopped observing the holder.
     pub(crate) overlap_seconds: Summary,
 }
 
@@ -58,9 +59,10 @@ pub(crate) struct Measurement {
 pub(crate) struct PromiseCheck {
     pub(crate) validity_seconds: f64,
     pub(crate) guard_ms: f64,
-    /// The delay until the cancellation token fired.
+    /// The delay from the end of the lock's validity until the lock's cancellation token fired.
     pub(crate) token_delay_ms: Summary,
-    /// The delay until the driver, which asks the client every 5 ms, was told that the lock is no longer held.
+    /// The delay from the end of the lock's validity until the client, polled every 5 ms, answered that it no longer
+    /// holds the lock.
     pub(crate) check_delay_ms: Summary,
     /// The number of locks for which either of the two delays above exceeded `guard_ms`.
     pub(crate) after_guard: usize,
@@ -74,22 +76,22 @@ pub(crate) struct PromiseCheck {
 /// The observations of one lock. Times are `CLOCK_MONOTONIC` in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Cut {
-    /// When the last answered heartbeat arrived.
+    /// When the holder's last acknowledged heartbeat arrived at the server.
     last_heartbeat: u64,
-    /// The end of the validity, as the client reported it.
+    /// The time until which the holder considered the lock valid.
     valid_until: Option<u64>,
-    /// When the client reported the loss.
+    /// When the holder reported that it had lost the lock.
     informed: Option<u64>,
-    /// When the driver's periodic check first found that the lock is no longer held.
+    /// When the holder, which is polled periodically, first answered that it no longer holds the lock.
     denied: Option<u64>,
-    /// When the takeover was applied.
+    /// When the server applied the write with which another client took the lock over.
     taken_over: u64,
-    /// The end of the observation.
+    /// When the benchmark stopped observing the holder.
     end: u64,
 }
 
 impl Cut {
-    /// The delay from the end of the validity until `at`. `None` if one of the two times is unknown.
+    /// The delay from `valid_until` until `at`. `None` if either time is unknown.
     fn delay_ms(&self, at: Option<u64>) -> Option<f64> {
         Some(milliseconds(self.valid_until?, at?))
     }
@@ -136,7 +138,7 @@ pub(crate) async fn run(plan: &Plan, kind: &Kind) -> anyhow::Result<Measurement>
 }
 
 async fn cut_off_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetition> {
-    // Each repetition has a new engine, which no late request of an earlier repetition can reach.
+    // Each repetition has a new database, which no late request of an earlier repetition can reach.
     let network = plan.network().await?;
     let keys: Vec<String> = (0..LOCKS).map(|number| format!("{PREFIX}{number}")).collect();
     let holder = Peer::start(kind, &network, SETTINGS).await?;
@@ -173,8 +175,8 @@ async fn cut_off_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetiti
     Ok(Repetition { cuts, promise: holder.promise })
 }
 
-/// Waits until the client has reported the loss of every lock, and the driver's periodic check has seen each loss too.
-/// Gives up after `OBSERVATION`.
+/// Waits until `holder` has reported every lock as lost, both by a notification and when polled. Gives up after
+/// `OBSERVATION`.
 async fn observe_until_informed(holder: &Peer, mark: Mark) {
     let deadline = tokio::time::Instant::now() + OBSERVATION;
     let is_informed_of_all = || {
@@ -187,7 +189,7 @@ async fn observe_until_informed(holder: &Peer, mark: Mark) {
     }
 }
 
-/// For each key, the loss that the client reported.
+/// The client's report of each lost lock, by the lock's key.
 fn losses(events: &[Event]) -> HashMap<String, Loss> {
     let loss = |event: &Event| match event {
         Event::Lost { at, key, valid_until } => Some((key.clone(), Loss { at: *at, valid_until: *valid_until })),
@@ -196,7 +198,7 @@ fn losses(events: &[Event]) -> HashMap<String, Loss> {
     events.iter().filter_map(loss).collect()
 }
 
-/// For each key, when the driver's periodic check found that the lock is no longer held.
+/// For each lock's key, when the periodically polled client answered that it no longer holds the lock.
 fn denials(events: &[Event]) -> HashMap<String, u64> {
     let denial = |event: &Event| match event {
         Event::Check { at, key, holds: false } => Some((key.clone(), *at)),

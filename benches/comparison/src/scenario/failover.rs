@@ -15,11 +15,12 @@ const KILLS: Amount = Amount { quick: 2, full: 30 };
 pub(crate) struct Measurement {
     pub(crate) lease: f64,
     pub(crate) heartbeat: f64,
-    /// Seconds from the end of the lease until the takeover was applied. The lease ends one lease after the last
-    /// heartbeat was applied. A negative value is a takeover before the end of the lease.
+    /// Seconds from the expiry of the killed holder's lease until the server applied the next holder's first write. The
+    /// lease expires `lease` seconds after the server applied the last heartbeat. A negative value is a takeover before
+    /// the expiry.
     pub(crate) delays: Vec<f64>,
     pub(crate) delay: Summary,
-    /// Seconds from the kill until the next holder was informed.
+    /// Seconds from the kill of the holder until the next holder learned that it had acquired the lock.
     pub(crate) from_kill: Summary,
 }
 

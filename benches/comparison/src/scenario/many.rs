@@ -36,7 +36,7 @@ pub(crate) struct Round {
     pub(crate) seconds: f64,
     /// The time from the start of the first acquisition to the end of the last.
     pub(crate) acquired_in_seconds: f64,
-    /// Reported losses since the first acquisition.
+    /// The number of locks that the client has reported as lost since it began to acquire them.
     pub(crate) lost: usize,
     /// Locks whose lease expired while the client claimed to hold them.
     pub(crate) expired_unnoticed: usize,
@@ -48,9 +48,9 @@ pub(crate) struct Round {
     pub(crate) missing: f64,
     /// All requests of the client.
     pub(crate) requests_per_second: f64,
-    /// The processor time of the driver's process, in percent of one CPU.
+    /// The processor time of the lock client's process, in percent of one CPU.
     pub(crate) cpu_percent: f64,
-    /// The processor time of the driver's busiest thread, in percent of one CPU.
+    /// The processor time of the busiest thread in the lock client's process, in percent of one CPU.
     pub(crate) busiest_thread_percent: f64,
     /// The processor time of the harness, which serves the requests, in percent of one CPU.
     pub(crate) harness_cpu_percent: f64,
@@ -60,10 +60,10 @@ pub(crate) struct Round {
     pub(crate) resident_mib: f64,
 }
 
-/// What one round does.
+/// The parameters for measuring a client that holds a given number of locks.
 pub(super) struct RoundPlan {
     pub(super) locks: usize,
-    /// How many `hold` commands acquire the locks concurrently.
+    /// The locks are split into this many batches, which the client acquires concurrently.
     pub(super) batches: usize,
     pub(super) settings: LeaseSettings,
     /// How long the locks are held. The round extends this time to whole heartbeat periods.
@@ -128,7 +128,7 @@ impl Round {
         tokio::time::sleep(settings.heartbeat * periods).await;
         let after = Sample::take(&peer)?;
 
-        // Losses count from the first acquisition, because some clients lose locks while they acquire others.
+        // Lost locks are counted from `start`, because some clients lose locks while they still acquire others.
         let mut calls = peer.endpoint.calls_since(0);
         let claims = Claims::within(start..after.at, &peer.events_since(mark));
         let expired = Expired::among(&claims.all, &calls, settings);

@@ -24,18 +24,21 @@ const REPETITIONS_OF_OTHERS: Amount = Amount { quick: 1, full: 5 };
 pub(crate) struct Measurement {
     pub(crate) lease: f64,
     pub(crate) repetitions: usize,
-    /// Milliseconds from the resume until the former holder was informed, for the repetitions in which that happened.
+    /// Milliseconds from when the suspended holder resumed until it learned that it had lost the lock. Repetitions in
+    /// which the holder never learned that are left out.
     pub(crate) informed_after_ms: Summary,
     pub(crate) never_informed: usize,
-    /// Repetitions in which the former holder claimed the lock at the first check after the resume.
+    /// The number of repetitions in which the former holder still reported the lock as held when first polled after it
+    /// resumed.
     pub(crate) claimed_at_first_check: usize,
-    /// Milliseconds after the resume for which the former holder continued to claim the lock, in those repetitions.
+    /// Milliseconds for which the resumed holder kept reporting the lock as held, in the repetitions that
+    /// `claimed_at_first_check` counts.
     pub(crate) overlap_ms: Summary,
 }
 
 /// The observations of one pause. Both times count from the resume.
 struct Repetition {
-    /// `None` if the former holder was never informed of the loss.
+    /// `None` if the former holder never learned that it had lost the lock.
     informed_after_ms: Option<f64>,
     /// How long the former holder still reported the lock as held. `None` unless it did so at its first check.
     overlap_ms: Option<f64>,
@@ -71,7 +74,7 @@ async fn pause_one_holder(plan: &Plan, kind: &Kind) -> anyhow::Result<Repetition
     holder.signal(Signal::STOP)?;
     tokio::time::sleep(PAUSE).await;
     let acquired_at = next.wait_for_acquired(next_mark, KEY, TIMEOUT).await?;
-    // The engine's log must confirm the acquisition that the driver has reported.
+    // The server's request log must confirm that `next` has acquired the lock.
     Takeover::find(&network, KEY, &holder, &next)?;
 
     let resumed_at = now();
@@ -126,7 +129,7 @@ mod tests {
     fn claim_after_pause_lasts_until_check_denies_it() {
         let end_after = |checks: &[Event]| claim_end(checks, RESUMED_AT, END);
 
-        // The checks at the time 5 precede the resume, and do not count.
+        // `claim_end` ignores the checks at time 5, because they precede `RESUMED_AT`.
         assert_eq!(end_after(&[claims(5), denies(11)]), None);
         assert_eq!(end_after(&[denies(5), claims(11), denies(14)]), Some(14));
         assert_eq!(end_after(&[claims(11)]), Some(END));

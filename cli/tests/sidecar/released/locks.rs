@@ -12,7 +12,8 @@ use super::{releases_since, stored_table};
 /// The first release with `--once` and `--crash-file`.
 const FIRST_RELEASE: &str = "c69a586";
 
-/// In each stored table, the commands of the first two keys have succeeded, and the command of `failed` has failed.
+/// Each release has left a table in which `lock --once` succeeded for the first two of `keys`, and failed for the key
+/// `failed`.
 #[test]
 fn stored_keys_of_once_hold() {
     let keys = ["v41", r#"v42 "ä""#, "failed", "v43"];
@@ -55,8 +56,8 @@ fn stored_crash_file_releases_its_lease() {
     }
 }
 
-/// Copies the crash file of a release. A crash file ends with a mark that contains the boot ID and the file's inode, so
-/// that a copy can't release a lease. This function rewrites that identity to match the copy, and changes nothing else.
+/// Copies the crash file that a release has written. The file's trailer contains the boot ID and the file's inode, so
+/// that a copy can't release a lease. This function rewrites those two values to match the copy, and nothing else.
 fn restore_crash_file(release: &str) -> NamedTempFile {
     const MARK_OFFSET: usize = 32 * 1024;
     const IDENTITY_WORD: usize = 2;

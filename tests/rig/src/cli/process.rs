@@ -118,7 +118,6 @@ pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Waits until the condition holds.
 #[track_caller]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, || condition().then_some(()));
@@ -206,7 +205,7 @@ pub(super) fn thread_states(pid: Pid) -> Vec<char> {
     states
 }
 
-/// Waits until the program has started its guard, which is its first child.
+/// Waits for the program's first child: the guard process, which kills the supervised command if the program dies.
 #[track_caller]
 pub fn guard_of(program: &Running) -> Pid {
     wait_for("the guard", || children(program.pid()).first().copied())
