@@ -1,5 +1,5 @@
-//! A contended lock: how many turns each worker gets, how soon, and for how many requests (R13). A *turn* is one
-//! acquisition of the lock. Times that are plain numbers are in milliseconds.
+//! A contended lock: how many turns each worker gets, how long it waits, and how many requests its polling costs (rule
+//! R13). A *turn* is one acquisition of the lock. Times that are plain numbers are in milliseconds.
 //!
 //! `CONTENTION=full` runs the tests with more workers, turns and keys, which takes minutes.
 
@@ -60,7 +60,7 @@ async fn looping_workers_get_a_third_of_an_even_share() {
         let (reads, writes) = requests(&clients);
         println!("{crowd:?}: {fewest} to {most} of {total} turns in {took:?}, {reads} reads, {writes} writes");
         assert_in_range("the fewest turns of a worker", fewest, crowd.even_share.div_ceil(3)..);
-        // A turn takes at least 90 ms with its claim and its release.
+        // Acquiring, holding and releasing the lock takes at least 90 ms: `HOLD` plus two round trips.
         assert_in_range("the time for all turns", took, ..=millis(120) * total);
     }
 }
@@ -143,7 +143,7 @@ async fn looping_client_leaves_another_one_a_turn() {
     }
 }
 
-/// The visitor behaves like Amazon's Java client, which reads once per second and claims a lock that it finds free.
+/// The slow poller behaves like Amazon's Java client, which reads once per second and claims a lock that it finds free.
 #[tokio::test(start_paused = true)]
 async fn looping_client_does_not_starve_a_slow_poller() {
     let count = if is_full_size() { 40 } else { 8 };
@@ -192,8 +192,8 @@ async fn release_is_noticed_soon_after_short_and_long_holds() {
     }
 }
 
-/// Amazon's Java client sends a strongly consistent read once per second. In the time of 100 heartbeats, that costs as
-/// much as 480 of this client's eventually consistent reads.
+/// While it waits for a lock, Amazon's Java client sends a strongly consistent read once per second. Over 100 heartbeat
+/// intervals, that costs as much as 480 of this library's eventually consistent reads.
 #[tokio::test(start_paused = true)]
 async fn waiter_of_a_long_hold_pays_less_than_the_java_client() {
     let clients = clients(2, ROUND_TRIP).await;
@@ -237,7 +237,8 @@ async fn many_waiting_keys_share_the_early_reads() {
     assert_eq!(writes, 0);
 }
 
-/// A waiter learns from the fencing token that the lock has changed hands, but a deleted record keeps no fencing token.
+/// A waiter learns from the fencing token that the lock has changed hands. `delete_on_release` deletes the fencing
+/// token with the record, but no worker may starve even then.
 #[tokio::test(start_paused = true)]
 async fn clients_take_turns_despite_deleted_records_and_faults() {
     const WORKERS: usize = 6;

@@ -79,8 +79,8 @@ impl Election {
         self.candidates().iter().filter(|candidate| candidate.leads()).count()
     }
 
-    /// Replaces every response, and watches the election for `time` milliseconds. The leader must stop within its
-    /// validity, and the follower must not take over. Returns the time until the leader stopped.
+    /// Replaces every response, and watches the election for `time` milliseconds. The leader must stop leading within
+    /// [`VALIDITY`], and the follower must not take over. Returns the time until the leader stopped.
     async fn assert_term_ends_with(&self, response: Response, time: u64) -> Duration {
         self.proxy.respond_with(response);
 

@@ -1,8 +1,8 @@
-//! The peer's side of `PROTOCOL.md`, for the peers that are built into this test binary.
+//! Reads and parses the commands of `PROTOCOL.md`, for the lock clients that are built into this test binary.
 
 use std::time::Duration;
 
-/// The interval between two `tick` lines of a contender.
+/// The command `contend` prints a `tick` line at this interval while the client believes that it holds the lock.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A lock client that executes the commands of the protocol.

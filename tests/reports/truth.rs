@@ -16,8 +16,8 @@ pub(crate) struct Truth {
     pub(crate) is_job_paused: bool,
     /// How often the operator has paused or resumed the election.
     pub(crate) instructions: u32,
-    /// The holder in the record, unless the record is released or the holder has stopped leading. The record is read
-    /// once per second in calm periods.
+    /// The holder in the record, unless the record is released or the holder has stopped leading. The test updates this
+    /// field once per second, but only when the processes have had the time to recover from the last fault.
     pub(crate) leader: Option<Leader>,
 }
 

@@ -109,7 +109,7 @@ impl Replay {
         self.epoch = epoch;
     }
 
-    /// After a voluntary end, a process keeps the role of leader until its release is over.
+    /// Unless it has lost its lease, a demoted process keeps the role of leader until the transition `Released`.
     fn has_role_of_leader(&self) -> bool {
         match self.phase {
             TermPhase::Released => false,
@@ -119,10 +119,10 @@ impl Replay {
     }
 }
 
-/// What the two tasks of a [`Watcher`] have seen.
+/// What a [`Watcher`] has received from its status watch and from its stream of transitions.
 struct Seen {
     at_last_wake: ReadableValues,
-    /// How often the watcher was woken without a change since the last check.
+    /// How often the status watch has yielded unchanged values since the last call of [`Watcher::check`].
     needless_wakes: u32,
     replay: Replay,
 }

@@ -270,7 +270,7 @@ fn runtime_dropped_during_request_blocks_no_lock() {
     let lock = acquired.expect("the lock is blocked").unwrap();
     assert_valid(&lock);
 
-    // The client that lost its runtime has its own keeper, and so still works.
+    // `client` still works without the runtime that built it, because it has its own background thread.
     let record = other_runtime.block_on(client.get("job")).unwrap().unwrap();
     assert_eq!(record.owner(), other_client.owner());
 }

@@ -38,7 +38,7 @@ async fn reserve_descriptors(count: u32) -> SemaphorePermit<'static> {
     DESCRIPTORS.acquire_many(count).await.unwrap()
 }
 
-/// Creates a user's runtime and wins an election in it. The runtime has used the same SDK client before.
+/// Creates a runtime like an application's, sends a request from it, and wins an election with the same SDK client.
 fn lead_in_new_runtime(server: &Server, credentials: &ShortLived) -> (Runtime, Elector, Leadership) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build().unwrap();
@@ -73,8 +73,8 @@ fn block_runtime(runtime: &Runtime, time: Duration, mut check: impl FnMut(Durati
     });
 }
 
-/// R10: a runtime that is blocked for two leases delays no heartbeat. The runtime has opened connections with the same
-/// SDK client before, and the credentials expire while it is blocked.
+/// Blocking the application's runtime for two lease durations delays no heartbeat (rule R10). The runtime has opened
+/// connections with the same SDK client before, and the credentials expire while it is blocked.
 #[test]
 fn blocked_runtime_does_not_end_lease() {
     let server = Server::start();
@@ -94,7 +94,8 @@ fn blocked_runtime_does_not_end_lease() {
     runtime.block_on(leadership.resign());
 }
 
-/// R9, R10: the store hangs while the user's thread is blocked. The thread still sees the end of its term in time.
+/// The store hangs while the application's runtime is blocked. `is_valid()` still turns `false` before the lease
+/// expires (rules R9 and R10).
 #[test]
 fn blocked_thread_detects_its_own_deadline() {
     let server = Server::start();
@@ -149,8 +150,8 @@ async fn unreachable_endpoint_is_an_error() {
     assert_eq!(last_error.kind, ErrorKind::Unavailable, "{last_error:?}");
 }
 
-/// Handles may outlive every runtime. Dropping them outside of a runtime neither blocks nor panics, and the keeper
-/// still releases the leases.
+/// Locks and leaderships may outlive the application's runtimes. Dropping them outside of a runtime neither blocks nor
+/// panics, and the client's background thread still releases the leases.
 #[test]
 fn handles_can_be_dropped_outside_a_runtime() {
     let engine = Embedded::in_memory().unwrap();
@@ -164,7 +165,7 @@ fn handles_can_be_dropped_outside_a_runtime() {
         (lock, leadership, view)
     });
 
-    // The keeper has its own runtime, so it continues to renew both leases.
+    // The client's background thread has its own runtime, so it continues to renew both leases.
     drop(runtime);
     assert_valid(&lock);
     assert_valid(&leadership);

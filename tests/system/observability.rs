@@ -1,4 +1,4 @@
-//! Metrics and traces of a keeper and a telemetry thread in real time, with a real Prometheus recorder.
+//! The metrics and traces of the library's background threads, in real time and with a real Prometheus recorder.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +66,7 @@ fn is_library_thread() -> bool {
 struct LibraryTrace(Arc<Mutex<Vec<String>>>);
 
 impl LibraryTrace {
-    /// Installs a subscriber for the whole process. A subscriber of the test's thread would miss the keeper's events.
+    /// Installs a subscriber for the whole process, because a thread-local one would miss the events of other threads.
     fn install() -> Self {
         let trace = Self::default();
         tracing::subscriber::set_global_default(tracing_subscriber::registry().with(trace.clone())).unwrap();
@@ -98,8 +98,8 @@ impl<S: tracing::Subscriber> Layer<S> for LibraryTrace {
     }
 }
 
-/// The requests are signed and sent over HTTP. No trace event of any level and no label contains credentials or the
-/// content of records. The keeper thread traces nothing, because the SDK would trace whole requests there.
+/// The requests are signed and sent over HTTP. No trace event of any level and no metric label contains credentials or
+/// the content of records. Tracing is off on the thread that renews leases, where the SDK would trace whole requests.
 #[test]
 fn credentials_and_data_never_appear_in_telemetry() {
     let trace = LibraryTrace::install();
@@ -134,7 +134,7 @@ fn credentials_and_data_never_appear_in_telemetry() {
     assert_lacks(recorder.render(), "secret");
 }
 
-/// The telemetry thread's metrics reach the recorder of the process and agree with the events.
+/// The telemetry thread's metrics reach the global recorder, and show a term's start, renewals and release.
 #[test]
 fn term_metrics_are_scraped_in_real_time() {
     const RELEASES: &str = r#"leader_election_release_total{name="in-real-time",outcome="released",table="locks"}"#;
@@ -159,7 +159,8 @@ fn term_metrics_are_scraped_in_real_time() {
 
     wait_for_value(IS_LEADER, 0.0);
     wait_for_value(RELEASES, 1.0);
-    // A margin is the validity that was left at a renewal, so it is clearly less than the whole validity.
+    // The renewal margin is the time for which the lease was still valid when it was renewed, so the margin is clearly
+    // less than `timing.validity()`.
     let timing = Timing::aggressive();
     let max_margin = timing.validity() - timing.heartbeat() / 3;
     let mean_margin = scrape(MARGIN_SUM).unwrap() / scrape(MARGIN_COUNT).unwrap();

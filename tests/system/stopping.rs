@@ -72,7 +72,7 @@ fn epoch_of(transition: Transition) -> u64 {
     }
 }
 
-/// As soon as a leadership is reported, user code can use it and end it.
+/// As soon as an elector reports that it leads, user code can get a valid leadership from it, and can end the term.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_usable_as_soon_as_reported() {
     use_leadership_immediately(50).await;

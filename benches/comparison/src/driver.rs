@@ -1,4 +1,4 @@
-//! The driver through which the harness controls dynamo-elector's locks or electors.
+//! The child process that executes the benchmark's commands with dynamo-elector's locks or electors.
 
 mod protocol;
 
@@ -12,7 +12,7 @@ use dynamo_elector_rig::peer::Settings;
 use dynamo_elector_rig::sdk;
 use protocol::{Client, ClientInfo, Held, Loss, Promise, fail, serve};
 
-/// The driver reports no version number, because the report names the revision of the repository.
+/// Stands in for a version number, because the benchmark's report already names the Git revision.
 const VERSION: &str = "this revision";
 const OFFERS: [&str; 2] = ["keep", "notifies"];
 

@@ -1,4 +1,5 @@
-//! The cases, each with new processes on a new table.
+//! Measures how soon after a fault the leader's processes are dead, or the follower's worker starts. Each sample uses
+//! new processes and a new table.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use dynamo_elector_rig::cli::{Place, Running, TREE, built_program, children, guard_of, outlive, tree_of, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A case that takes milliseconds needs the processors for itself.
+/// Measurements of a few milliseconds take one sample at a time, so that the samples do not compete for processors.
 const ONE_AT_A_TIME: usize = 1;
 /// A case that waits for the end of a lease takes this many samples concurrently.
 const MANY_AT_A_TIME: usize = 20;
@@ -50,7 +51,7 @@ fn start_replica(place: &Place) -> Running {
     Running::start(command)
 }
 
-/// Returns at a random moment between two reads of the follower.
+/// Returns after a random delay, so that the caller acts at a random point in the follower's poll interval.
 fn start_leader_and_follower(place: &Place) -> [Running; 2] {
     let leader = start_replica(place);
     tree_of(&leader); // waits until the worker has started its processes
@@ -73,8 +74,8 @@ fn time_until_takeover(choose_victim: impl Fn(&Running) -> Pid) -> Duration {
     Duration::from_nanos(second_start) - killed_at
 }
 
-/// The fault begins right after the claim, when most of the lease is left. `begin_fault` may return a value whose drop
-/// ends the fault.
+/// Calls `begin_fault` right after the leader is elected, when most of its lease is left. `begin_fault` may return a
+/// value whose drop ends the fault.
 fn time_until_all_are_dead<T>(begin_fault: impl Fn(&Place, &Running) -> T) -> Duration {
     let place = Place::without_table();
     let leader = start_replica(&place);

@@ -1,4 +1,4 @@
-//! Checks that each command in the runbook is run by a drill.
+//! Checks that each command in `docs/runbook.md` is run by a test of this suite.
 
 use crate::operator::{anchor_of, code_spans, commands_in, runbook};
 

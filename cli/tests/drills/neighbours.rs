@@ -1,5 +1,4 @@
-//! The other targets that a shared Prometheus scrapes during an incident. Their elections have the same name as the
-//! election of the incident's service.
+//! Metrics of other services that share a Prometheus with the service under test, and use the same election name.
 
 use serde_json::{Value, json};
 
@@ -7,10 +6,10 @@ use crate::recording::{LEADS, NEXT_RUN, Recording, is_counter, metric_of};
 use crate::site::NAME;
 use crate::stories::{MINUTE, OPERATOR_PAUSED, SHARDS_OWNED};
 
-/// The namespace and the table of the incident's service.
+/// The namespace and the table of the service under test.
 pub(crate) const NAMESPACE: &str = "production";
 pub(crate) const TABLE: &str = "locks";
-/// The table of the neighbour whose election is paused. That neighbour is in [`NAMESPACE`] too.
+/// The table of a staging system whose election is paused. That system is in [`NAMESPACE`] too.
 pub(crate) const PAUSED_TABLE: &str = "staging-locks";
 
 /// Adds the labels of a scrape target to a series from `/metrics`, as Prometheus does.
@@ -24,7 +23,7 @@ pub(crate) fn neighbours(recording: &Recording, interval: u32) -> Vec<Value> {
     let steps = recording.now() / interval;
     let mut input = vec![foreign_controller(interval, steps)];
 
-    // The staging systems are copies of the service as it was before its story.
+    // The staging systems' series start from the first recorded scrape, when the service under test was still healthy.
     for owner in recording.owners() {
         let scrape = recording.sample(owner, 0).unwrap_or_default();
         for (series, value) in scrape.iter().filter(|(series, _)| !is_counter(series)) {

@@ -12,7 +12,7 @@ use rustix::process::{Signal, kill_process};
 
 use crate::prometheus::{Alert, Prometheus};
 
-/// The name of each election and group.
+/// The name of every election and every group of shards in these tests.
 pub(crate) const NAME: &str = "billing";
 /// The owner names of the two replicas that most drills start.
 pub(crate) const REPLICAS: [&str; 2] = ["web-1", "web-2"];
@@ -25,8 +25,8 @@ const WORKER: &str = r#"
 while [ ! -e broken ]; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN $$" >> journal; sleep 0.5; done
 echo "worker: no column named amount" >&2; exit 3
 "#;
-/// How long a healthy site must fire no alert. Alerts that could become pending during a healthy start have a `for:` of
-/// at most five minutes, which the drills' Prometheus shortens to 30 s.
+/// How long [`Site::assert_stays_calm`] watches for alerts. Alerts that could become pending while healthy replicas
+/// start have a `for:` of at most five minutes, which these tests shorten to 30 s.
 const CALM_PERIOD: Duration = Duration::from_secs(36);
 
 pub(crate) struct Site {
@@ -42,7 +42,7 @@ struct Replica {
     address: String,
 }
 
-/// Repeats `attempt` until it succeeds. The limit is long enough for several leases, or for an alert's `for:`.
+/// Repeats `attempt` until it succeeds. The timeout allows several leases to expire, or a Prometheus alert to fire.
 #[track_caller]
 pub(crate) fn eventually<T, E: Debug>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let start = Instant::now();
@@ -173,7 +173,7 @@ impl Site {
         std::fs::remove_file(self.aws.home().join(file)).unwrap();
     }
 
-    /// Waits until a replica says that it leads, and returns its owner.
+    /// Waits until a replica says that it leads, and returns the replica's owner name.
     #[track_caller]
     pub(crate) fn wait_for_leader(&self) -> &'static str {
         let leads = |owner: &str| self.server(owner).send("GET /leader", "").is_ok_and(|reply| reply.status == 200);

@@ -10,7 +10,8 @@ use crate::{ECS_TASKS, TERRAFORM_MODULE, cloudformation, parse_yaml, read, read_
 /// The name of the election in the templates.
 pub(crate) const NAME: &str = "nightly-billing";
 
-/// The margin by which a grace period must exceed the time that the work needs to stop, according to `docs/deploy.md`.
+/// The time between a platform's SIGTERM and SIGKILL must exceed [`Invocation::time_to_stop`] by this margin, according
+/// to `docs/deploy.md`.
 const HANDOFF: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(crate) enum Template {
 impl Template {
     const ALL: [Self; 4] = [Self::Worker, Self::Cron, Self::Shards, Self::Sidecar];
 
-    /// The template's name, which is also its folder in `packaging/`. The worker has no folder.
+    /// The template's name, which is also its folder in `packaging/`. [`Self::Worker`] has no folder.
     fn name(self) -> &'static str {
         match self {
             Self::Worker => "worker",

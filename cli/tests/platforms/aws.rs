@@ -1,4 +1,5 @@
-//! The CloudFormation template, the Terraform module, and the walk-through and task definitions for ECS, on MiniStack.
+//! Applies the CloudFormation template, the Terraform module, the ECS task definitions and the ECS commands of
+//! `docs/deploy.md` to MiniStack, an emulator of AWS.
 
 use std::process::Command;
 
@@ -16,14 +17,14 @@ fn apply_templates() -> Value {
     serde_json::from_str(&finish(command).ok().stdout).unwrap()
 }
 
-/// The manual's stack creates the table `locks`. A second stack with alarms uses the existing table `third`. The
-/// Terraform module creates the table `other`.
+/// The CloudFormation stack of `docs/deploy.md` creates the table `locks`. A second stack with alarms uses the existing
+/// table `third`. The Terraform module creates the table `other`.
 #[test]
 #[ignore = "needs .ci/platforms"]
 fn cloudformation_and_terraform_make_the_same_and_ecs_takes_the_definitions() {
     let created = apply_templates();
 
-    // The walk-through registers one task definition, and the script registers three more.
+    // The commands in `docs/deploy.md` register one task definition, and `scripts/aws` registers three more.
     assert_eq!(created["service"], "ACTIVE");
     assert_eq!(created["definitions"].as_array().unwrap().len(), 4, "{}", created["definitions"]);
 
@@ -38,7 +39,7 @@ fn cloudformation_and_terraform_make_the_same_and_ecs_takes_the_definitions() {
         assert!(stack["filters"][metric].is_string(), "no filter produces the metric {metric} of the alarm {alarm}");
     }
 
-    // The module's resources differ from the second stack's only in the name of the table.
+    // Terraform has created the same resources as CloudFormation, but for the table `other` instead of `third`.
     let module: Value = serde_json::from_str(&created["terraform"].to_string().replace("other", "third")).unwrap();
     assert_eq!(module, *stack);
 }

@@ -78,8 +78,8 @@ fn viewer_that_was_suspended_invents_nothing() {
     });
 }
 
-/// Gives the second read the response of the first read, as if no heartbeat had come in between. That response is held
-/// back until the test allows it.
+/// Answers a client's second read of the table with the response to its first, as if the leader had sent no heartbeat
+/// in between. That answer is held back until `may_respond` is set.
 #[derive(Default)]
 struct StaleSecondRead {
     responses: Mutex<Vec<Vec<u8>>>,
@@ -123,7 +123,8 @@ fn query_that_is_suspended_with_an_old_answer_calls_no_leader_dead() {
     });
     let viewer = Viewer::with_network(&aws, network);
 
-    // The response arrives while the query is suspended, so the query sees an unchanged record after a whole lease.
+    // The stale response arrives while `status` is suspended. When `status` resumes, the leader's record seems to have
+    // been unchanged for a whole lease duration.
     let mut status = aws.table.logged(viewer.command("--timing economy status e --verify"));
     wait_until("the second read", || stale_read.reads() >= 2);
     status.signal(Signal::STOP);

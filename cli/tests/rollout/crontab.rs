@@ -1,4 +1,4 @@
-//! Both builds as schedulers of one crontab, with `cron`.
+//! An earlier release and the current build take turns running one crontab with `cron`.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::fleet::{Build, Fleet, Workload};
 
-/// The jobs have no names, so both builds must derive the same names.
+/// The jobs have no explicit names, so the earlier release and the current build must derive the same names for them.
 const CRONTAB: &str = "
 @every 1s sh worker
 #: delivery=at-most-once catch-up=all overlap=queue
@@ -63,7 +63,7 @@ enum Delivery {
 }
 
 /// Checks two consecutive runs of a job that is due each second. The end of a term may interrupt one run, which is then
-/// lost or repeated, depending on the delivery.
+/// lost with `AtMostOnce`, and repeated with `AtLeastOnce`.
 #[track_caller]
 fn assert_follows(delivery: Delivery, run: &Run, next: &Run) {
     let _case = case!(delivery, run, next);
@@ -142,7 +142,8 @@ fn each_build_goes_on_with_the_records_of_the_other() {
     println!("{} runs", due.len());
 }
 
-/// Checks that a build can read the records of the three jobs, and that the first job still counts its earlier runs.
+/// Checks that the binary of `reader` can read the records of all three jobs, and reports at least `earlier_runs` runs
+/// of the first job.
 #[track_caller]
 fn assert_reads_all_records(reader: &Place, earlier_runs: usize) {
     let list: Value = serde_json::from_str(&reader.run("jobs e list --json").stdout).unwrap();
@@ -155,9 +156,9 @@ fn assert_reads_all_records(reader: &Place, earlier_runs: usize) {
     assert_eq!(jobs[1]["last_failure"], "exit code 3", "{list}");
 }
 
-/// One build takes over job records that the other build has written. The records contain a run whose background
-/// processes are still running, and a run whose background processes were stopped. They also contain a pause that the
-/// scheduler has carried over to an edited job, because it guessed that the job is the same.
+/// The earlier release and the current build take over each other's job records. The records contain a run whose
+/// background processes are still running, and a run whose background processes were stopped. They also contain a pause
+/// that the scheduler has kept after an unnamed job's command was edited, because it guessed that the job is the same.
 #[test]
 fn each_build_goes_on_with_background_work_and_guesses_of_the_other() {
     for writer in [Build::Current, Build::Released] {

@@ -40,8 +40,9 @@ impl Sidecar {
     }
 }
 
-/// The test renews no lease, like a client that hangs. Only the lease `hung` meets all conditions under which the
-/// sidecar keeps a lease without renewals. Each other lease violates one condition, which its name indicates.
+/// The test renews no lease, like a client that hangs. A sidecar then keeps only a lock that was requested with
+/// `settle` and without `ttl`, on a connection that is still open. The sidecar must also run with `--for-process`, and
+/// its stdin must be open. The lease `hung` meets all these conditions, and each other lease violates one.
 #[test]
 fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let place = Place::with_table();
@@ -52,7 +53,7 @@ fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let (hung, _hung_connection) = sidecar.post("/v1/locks?name=hung&settle=0");
     let _open_connections = [
         sidecar.post("/v1/locks?name=ttl&settle=0&ttl=10"),
-        // The sidecar ties a lease to its connection only if the request has the parameter `settle`.
+        // Without the parameter `settle`, an open connection does not keep the lease alive.
         sidecar.post("/v1/locks?name=untied"),
         sidecar.post("/v1/terms?name=term&settle=0&wait=10"),
         dismissed.post("/v1/locks?name=dismissed&settle=0"),

@@ -13,7 +13,7 @@ use crate::support::assert_status;
 const ELECTION_PAGE: &str = "/ui/election?name=jobs%2Feu";
 /// The header that a browser sends when it submits a form to the server that has served the form.
 const SAME_ORIGIN: &str = "Sec-Fetch-Site: same-origin\r\n";
-/// The options that enable the forms. [`place_with_api_token`] writes the file.
+/// The options that enable the web pages' forms for operators. [`place_with_api_token`] writes the file `token`.
 const WITH_FORMS: &[&str] = &["--api-token-file", "token"];
 
 fn place_with_api_token() -> Place {
@@ -22,7 +22,7 @@ fn place_with_api_token() -> Place {
     place
 }
 
-/// Starts `serve` with forms, and waits until the process leads `jobs/eu`.
+/// Starts `serve` with the web pages' forms enabled, and waits until the process leads `jobs/eu`.
 fn start_leader(place: &Place, owner: &str, options: &[&str]) -> Serving {
     let serve = ["serve", "--listen", "127.0.0.1:0", "--drain", "0s", "--name", "jobs/eu"];
     let leader = place.serve_on_port(owner, &[&serve, WITH_FORMS, options].concat());
@@ -269,7 +269,7 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert_status(&submit("delete-checkpoint&shard=1"), 303);
     place.run("shards e checkpoint 1").ends_with(1);
 
-    // The count can change only when shard 0 is paused too. The member with the old count then exits.
+    // The number of shards can change only when shard 0 is paused too. `member` still has the old number, so it exits.
     assert_lacks(server.get(GROUP_PAGE).body, "do=count");
     assert_status(&submit("pause"), 303);
     page_with(&server, GROUP_PAGE, "do=count");

@@ -178,7 +178,7 @@ fn leader_needs_a_running_command() {
     kill_process(first, Signal::KILL).unwrap();
     wait_until("the end of the command", || test_kill_process(first).is_err());
 
-    // The supervisor learns of the command's end a moment later, from the guard.
+    // `run` learns of the command's end a moment later, from the guard process that is the command's parent.
     wait_until("the end of the term", || leading_command() != Some(first));
     let second = wait_for("the next term", leading_command);
     assert_ne!(first, second);

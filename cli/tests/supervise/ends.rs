@@ -1,4 +1,4 @@
-//! However a term ends, none of its processes is active when another replica leads.
+//! However a term of `run` ends, the command and its descendants have stopped before another replica leads.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn killed_supervisor_takes_its_processes_with_it() {
     place.assert_takeover();
 }
 
-/// A suspended supervisor can neither renew its lease nor kill its command, so the guard must kill the command.
+/// A suspended supervisor can neither renew its lease nor kill its command, so its guard process must kill the command.
 #[test]
 fn processes_of_stopped_supervisor_die_before_next_term() {
     let place = Place::new();
@@ -179,8 +179,8 @@ fn processes_from_before_are_spared() {
     kill_process(helper, Signal::KILL).expect("the helper must still exist");
 }
 
-/// Like a `credential_process`, the helper becomes the supervisor's child while the command runs, and is in the
-/// supervisor's process group.
+/// A helper process that does not belong to the command becomes the supervisor's child while the command runs. The
+/// helper is in the supervisor's process group, as an AWS `credential_process` would be.
 #[test]
 fn later_child_outlives_a_killed_guard() {
     let place = Place::new();

@@ -50,8 +50,8 @@ fn job_behind_wrapper_gets_signal_and_time() {
     }
 }
 
-/// The job ignores the request to stop. It is killed after the stop timeout, after a second signal, or by the guard
-/// when the program is killed.
+/// The script `job` ignores `SIGTERM`. It is killed after the stop timeout, when `dynamo-elector` gets a second signal,
+/// or by the guard process when `dynamo-elector` is killed.
 #[test]
 fn job_that_outlives_its_wrapper_is_still_killed() {
     for (stop_timeout, second_signal) in [("500ms", None), ("1h", Some(Signal::TERM)), ("1h", Some(Signal::KILL))] {
@@ -81,7 +81,7 @@ fn quit_stops_in_order_and_other_signals_are_forwarded() {
     place.wait_for_line("log", "");
 
     for (signal, name) in [(Signal::WINCH, "WINCH"), (Signal::ALARM, "ALRM"), (Signal::POWER, "PWR")] {
-        // A service manager may send the signal to all processes, so the guard must survive it.
+        // A service manager may send the signal to all processes, so the command's guard process must survive it.
         kill_process(guard_of(&program), signal).unwrap();
         program.signal(signal);
         place.wait_for_line("log", name);

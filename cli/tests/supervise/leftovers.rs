@@ -6,9 +6,9 @@ use rustix::process::Signal;
 
 use crate::support::{output, with_script};
 
-/// Leaves a helper that does its work well after the script has ended.
+/// A script whose background process writes to `log` 0.3 s after the script has ended.
 const LATE_HELPER: &str = "(while kill -0 $$ 2>/dev/null; do sleep 0.05; done; sleep 0.3; echo helper >> log) &";
-/// Leaves a helper that starts to write when the script has ended, and never ends.
+/// A script whose background process starts to write to `log` after the script has ended, and survives `SIGTERM`.
 const DAEMON: &str = "(trap 'echo >> asked' TERM; while kill -0 $$ 2>/dev/null; do sleep 0.05; done; sleep 0.3
     while echo daemon >> log; do sleep 0.05; done) &";
 
@@ -77,7 +77,8 @@ fn failed_service_waits_only_briefly_for_its_leftovers() {
     place.wait_for_line("output", "background processes were killed");
 }
 
-/// The script sends its output through a filter, which becomes an ordinary leftover when the script fails.
+/// The script pipes its output through a background process. When the script fails, that process is stopped like any
+/// other background process, but must have the time to log the script's last line.
 #[test]
 fn last_words_of_a_failed_service_pass_its_filter() {
     let script = "mkfifo pipe; (trap '' TERM; read -r line; sleep 0.05; echo $line >> log) < pipe &

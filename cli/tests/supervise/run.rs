@@ -61,7 +61,8 @@ fn lease_is_kept_until_its_effects_have_settled() {
     assert_in_range("the time until the lock's release", began.elapsed(), Duration::from_secs(1)..);
     assert_eq!(holder.code(), 0);
 
-    // `--settle` also applies after a failed hook, because the hook too may have a request in flight.
+    // `--settle` also delays the release after `--on-elected` has failed, because that hook, like the command, may have
+    // left a request to another service in flight.
     let run = ["run", "--name", "e", "--settle", "1s", "--restart", "never", "--on-elected", "exit 3", "--", "true"];
     let began = Instant::now();
     let mut leader = place.logged(place.command(&run));

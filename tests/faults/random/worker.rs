@@ -19,7 +19,8 @@ pub(super) struct Resource {
     rejected: AtomicU64,
 }
 
-/// How many fenced writes the resource has accepted and rejected. A failed check of the fence counts as rejected too.
+/// How many fenced writes [`Resource`] has accepted and rejected. `rejected` includes the failed transactions of
+/// [`Resource::check_in_transaction`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Writes {
     pub(super) accepted: usize,
@@ -40,7 +41,7 @@ impl Resource {
         Writes { accepted: self.accepted_tokens.lock().unwrap().len(), rejected: self.rejected.load(Ordering::Relaxed) }
     }
 
-    /// Checks the fence in a transaction, which may succeed only until a newer term starts.
+    /// Sends a transaction with only the condition check of `fence`, which must fail once a newer term has started.
     async fn check_in_transaction(&self, fence: &Fence) {
         let Ok(check) = fence.condition_check() else { return };
         let token = fence.number();
@@ -57,7 +58,7 @@ impl Resource {
         }
     }
 
-    /// Writes to the item under the condition of `fence`. Returns whether the write was accepted.
+    /// Writes to the item `ledger` under the condition of `fence`. Returns whether the write was accepted.
     async fn write(&self, writer: &str, fence: &Fence) -> bool {
         let update = self.engine.client().update_item().table_name("locks").key("key", text("ledger"));
         let update = update.update_expression("SET writer = :w").expression_attribute_values(":w", text(writer));
@@ -74,7 +75,7 @@ impl Resource {
         false
     }
 
-    /// Records an accepted write, and checks that the write before it does not belong to a newer term (I4).
+    /// Records an accepted write, and checks that the write before it does not belong to a newer term (invariant I4).
     fn check_accepted_write(&self, token: u64) {
         let mut accepted_tokens = self.accepted_tokens.lock().unwrap();
         let previous = accepted_tokens.last().copied().unwrap_or(0);

@@ -80,7 +80,6 @@ impl Kind {
     }
 }
 
-/// A fault that is planned.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) kind: Kind,
@@ -151,7 +150,6 @@ impl Plan {
     }
 }
 
-/// A fault that was injected.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct InjectedFault {
     pub(crate) kind: Kind,

@@ -1,4 +1,5 @@
-//! The network loses requests and responses, and no other client wants the locks. So every reported loss is needless.
+//! Measures how often a client loses its locks only because the network drops requests and responses. No other client
+//! wants the locks.
 
 use std::time::Duration;
 

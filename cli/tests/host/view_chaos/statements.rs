@@ -1,4 +1,5 @@
-//! What each view claims, read from its output as a person or a script would.
+//! Parses the output of commands such as `status` and `top`, and of the web pages, into claims about who leads and how
+//! terms have ended.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use super::truth::{Claim, LEASE};
 
-/// The claim of a view that has just read the table and found no leader.
+/// What a command or web page reports if it has just read the table and found no leader.
 const NOBODY_LEADS: Claim = Claim::Nobody { read_age: 0 };
 
 /// Parses a duration such as `3.2 s` or `20 ms`.
@@ -28,7 +29,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
     Some(inner)
 }
 
-/// The claims in the answer of a query with `--json`. A query that has failed claims nothing.
+/// What the `--json` output of the subcommand `view` says about the election. A failed command gives `Claim::Unknown`.
 pub(super) fn of_answer(view: &str, answer: &str) -> Vec<Claim> {
     let Ok(answer) = serde_json::from_str::<Value>(answer) else { return vec![Claim::Unknown] };
     match view {
@@ -85,9 +86,9 @@ fn of_check(check: &Value) -> Claim {
 
 /// What a line of `watch --json` claims.
 pub(super) struct Event {
-    /// The claims about the time at which the line was printed.
+    /// What the line says about the election at the moment when the line is printed.
     pub(super) claims: Vec<Claim>,
-    /// The claim that stands until the next line.
+    /// What the line implies about the leader until `watch` prints the next line.
     pub(super) lasting_claim: Claim,
 }
 
@@ -122,7 +123,7 @@ fn without_tags(fragment: &str) -> String {
     fragment.split('<').filter_map(|part| part.split_once('>')).map(|(_tag, text)| text).collect()
 }
 
-/// The claims of the overview, or of the election's page.
+/// What a web page says about the election. `page` is the HTML of the table's overview or of the election's own page.
 pub(super) fn of_page(page: &str) -> Vec<Claim> {
     let Some(leader) = between(page, "data-leader=\"", "\"") else { return Vec::new() };
     let token = between(page, "<dt>Fencing token</dt><dd>", "<")

@@ -1,4 +1,4 @@
-//! The verb `shards`, and the variables and routes of `run --shards`.
+//! The subcommand `shards`, and the environment variables and HTTP routes of `run --shards`.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use dynamo_elector_rig::cli::{Place, wait_until};
 
 use super::{Facts, command, json_output, start_living_holders, start_server, stored_table};
 
-/// Runs `commands`, and meanwhile fakes heartbeats for the members in the stored table, because a dead member would own
-/// no shard.
+/// Runs `commands`, and meanwhile fakes heartbeats for the members of shard groups in a table that an earlier release
+/// has written. Those members no longer run, and a dead member would own no shard.
 fn with_living_members(place: &Place, commands: impl FnOnce() + Send) {
-    // Two attributes hold the version of a record, so the statement replaces the version in the whole item.
+    // `stampedVersion` repeats `recordVersionNumber`, so the SQL replaces the version everywhere in the item.
     let heartbeat = "UPDATE locks SET item_json = replace(item_json, item_json ->> '$.recordVersionNumber.S', \
         lower(hex(randomblob(16)))) WHERE pk LIKE '%#member#%'; COMMIT";
 

@@ -95,7 +95,8 @@ impl Place {
         place
     }
 
-    /// Waits until no other test has a place, and creates `number` places. Other tests wait until the guard is dropped.
+    /// Waits until no other test has a `Place`, and creates `number` of them. [`Place::new`] blocks in other tests
+    /// until the returned guard is dropped.
     pub fn alone(number: usize) -> (RwLockWriteGuard<'static, ()>, Vec<Self>) {
         let machine = MACHINE.write().unwrap();
         let places = (0..number).map(|_| Self::create(None)).collect();
@@ -184,7 +185,7 @@ impl Place {
 
     fn candidate(&self, options: &[&str], script: &str) -> Command {
         let program = self.command(&[&["run", "--name", "e"], options, &["--", "sh", "-c", script]].concat());
-        // Only GNU's `env` can reset a signal, and only tests for Linux need the reset.
+        // Only GNU's `env` has the option `--default-signal`, and only tests for Linux need it.
         if cfg!(not(target_os = "linux")) {
             return program;
         }

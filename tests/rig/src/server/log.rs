@@ -11,7 +11,8 @@ pub struct Call {
     pub operation: String,
     /// The item's partition key, or an empty string for an operation on a table.
     pub key: String,
-    /// When the whole request had arrived, before any delay. On one host this is also when the client sent the request.
+    /// When the server had received the whole request, before any simulated network delay. On one host this is also
+    /// when the client sent the request.
     pub arrived: u64,
     /// When the engine had served the request.
     pub served: Option<u64>,

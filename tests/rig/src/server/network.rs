@@ -83,7 +83,7 @@ pub enum Resets {
     /// Connections that were opened before this timestamp are reset immediately.
     OpenedBefore(u64),
     /// Connections that were opened before this timestamp are reset at their next request. A NAT gateway does that to
-    /// connections that it has dropped from its table.
+    /// connections that it no longer tracks.
     OnUseIfOpenedBefore(u64),
 }
 

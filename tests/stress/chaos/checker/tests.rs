@@ -1,7 +1,7 @@
-//! Tests of the checker, which must find each kind of violation in made-up journals.
+//! Tests of the checker that judges a chaos run. It must find each kind of violation in made-up logs of the replicas.
 //!
-//! A journal of beliefs has one line per period of leadership: `FENCING-TOKEN FROM UNTIL`. For the format of an event's
-//! line, see `Display for Event`.
+//! A *belief* is a period in which a replica considered itself the leader, logged as `FENCING-TOKEN FROM UNTIL`. For
+//! the format of an event's line, see `Display for Event`.
 
 use dynamo_elector_rig::checks::{assert_contains, case};
 
@@ -25,7 +25,7 @@ fn unfenced(fencing_token: u64) -> Effect {
     Effect { is_fenced: false, ..accepted(fencing_token) }
 }
 
-/// A run with three correct writes, in which replica `n` has recorded the beliefs in `journals[n]`.
+/// A run with three correctly fenced writes. `journals[n]` lists the periods in which replica `n` believed that it led.
 fn with_beliefs(journals: &[&str]) -> Evidence {
     let mut evidence = Evidence { effects: vec![accepted(1), accepted(2), accepted(2)], ..Evidence::default() };
     for (replica, journal) in journals.iter().enumerate() {
@@ -75,8 +75,8 @@ fn overlap_with_a_long_earlier_term_is_found() {
     assert_eq!(verdict.overlaps, 2, "the first belief overlaps with both others: {verdict:?}");
 }
 
-/// A belief runs from the end of the first successful `is_valid()` call to the start of the last. If there was only one
-/// such call, `from` is therefore after `until`.
+/// A logged period of leadership runs from the end of the first successful `is_valid()` call to the start of the last.
+/// If there was only one such call, the period's `from` is therefore after its `until`.
 #[test]
 fn single_check_counts() {
     let possibly_after_first_term = with_beliefs(&["1 100 200\n", "2 250 140\n"]);
@@ -166,7 +166,7 @@ fn leadership_claimed_at_first_check_is_found() {
     let claims_leadership = "check 1 999000000 7001000000 7001100000 true";
     assert_fails_with(&thawed(&[claims_leadership, THREAD_CANCELLED, TASK_CANCELLED]), "at its first check");
 
-    // A check that spans the stop may have got its result before the stop, so the next check counts.
+    // If SIGSTOP interrupts a call of `is_valid()`, the result may predate the signal, so the next call is judged.
     let spans_stop = "check 1 999000000 1000000000 7001000000 true";
     assert_fails_with(
         &thawed(&[spans_stop, claims_leadership, THREAD_CANCELLED, TASK_CANCELLED]),
@@ -189,7 +189,7 @@ fn late_cancellation_is_found_unless_machine_was_starved() {
     assert_fails_with(&thawed(&[CHECK_REPORTS_LOSS, THREAD_CANCELLED]), "never fired");
 }
 
-/// A check sees just before the stop that the term has expired, but the cancellation token has not fired yet.
+/// `is_valid()` returns `false` just before the process gets SIGSTOP, but the cancellation token has not fired yet.
 #[test]
 fn term_that_expired_just_before_the_stop_needs_only_its_cancellation() {
     let check_before_stop = "check 1 997000000 999000000 999100000 false";
@@ -206,7 +206,7 @@ fn fault_without_end_of_term_is_no_failover() {
 
     let failovers = judge(&evidence).failovers;
 
-    // The slow network ended only 400 ms before the stop, so the failover counts as disturbed.
+    // The network was slow until only 400 ms before the leader's SIGSTOP, which may have affected the failover.
     assert_eq!(failovers, [Failover { kind: Kind::StopTwoLeases, took: 4 * SECOND, is_undisturbed: false }]);
 }
 
