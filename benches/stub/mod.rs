@@ -114,7 +114,7 @@ impl Stub {
     }
 }
 
-/// A held lock whose keeper runs on its own thread, and a runtime for the lock's caller.
+/// A held lock that a background thread renews, and a runtime for the lock's caller.
 pub(crate) fn held_lock() -> (Runtime, Lock) {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let lock = runtime.block_on(async {
@@ -200,8 +200,8 @@ fn attribute(value: &Value) -> AttributeValue {
     }
 }
 
-/// This crate's client with a held lock, and the SDK alone. The callers and the keeper share one thread, and tokio's
-/// clock stands still while that thread has work.
+/// A `LockClient` with a held lock, and the same requests for the plain AWS SDK. The benchmark and the client's
+/// background tasks share one thread, and tokio's paused clock advances only when that thread is idle.
 pub(crate) struct OneThread {
     runtime: Runtime,
     locks: LockClient,

@@ -177,7 +177,8 @@ async fn at_most_256_claims_are_in_flight() {
     assert_holds_nothing(&locks);
 }
 
-/// The requests of 90 of 300 locks hang until they time out. The remaining permits are enough for the other locks.
+/// The requests of 90 of 300 locks hang until they time out. The client's limit on requests in flight still leaves room
+/// for the heartbeats of the other locks.
 #[tokio::test(start_paused = true)]
 async fn ninety_hanging_locks_leave_permits_for_others() {
     let locks = lock_user().await;
@@ -206,7 +207,7 @@ fn spawn_failing_readers(locks: &LockClient, key: &'static str, count: usize) ->
     (0..count).map(|_| tokio::spawn(reader(locks.clone()))).collect()
 }
 
-/// More reads hang than there are permits for reads. Heartbeats have their own permits (R11).
+/// Hanging reads exhaust the client's limit on reads in flight. Heartbeats have a separate limit (R11).
 #[tokio::test(start_paused = true)]
 async fn hanging_reads_do_not_delay_heartbeats() {
     let locks = lock_user().await;
@@ -271,14 +272,14 @@ async fn hanging_reads_do_not_delay_holders_read() {
     }
 }
 
-/// More heartbeats are due than there are permits, so some wait until their leases have expired. The client does not
-/// send those heartbeats, so that the permits go to heartbeats that can still renew a lease (R7).
+/// More heartbeats are due than the client allows in flight, so some wait until their leases have expired. The client
+/// drops those heartbeats, to make room for heartbeats that can still renew a lease (R7).
 #[tokio::test(start_paused = true)]
 async fn no_heartbeat_begins_after_lease_expiry() {
     const LOCKS: usize = 1_200;
     struct Heartbeat {
         key: String,
-        /// When the first attempt was sent. Retries do not count, because the SDK may retry until its own timeout.
+        /// When the first attempt was sent. The test ignores retries, because the SDK may retry until its own timeout.
         first_sent_at: Instant,
     }
 
@@ -334,8 +335,8 @@ async fn clients_do_not_share_a_retry_budget() {
     assert_eq!(requests.count(), 2, "the SDK must retry the second client's heartbeat");
 }
 
-/// A follower whose read has no response sends further reads concurrently, so 150 followers make many hundreds of
-/// attempts. The held lock's round trip of 1.5 s is well within the tolerated latency.
+/// A follower whose read has no response sends further reads concurrently, so 150 followers send many hundreds of
+/// reads. The heartbeats of the lock `mine` take 1.5 s each, which alone is far too little to lose that lock.
 #[tokio::test(start_paused = true)]
 async fn unanswered_follower_reads_do_not_displace_heartbeats() {
     const FOLLOWERS: usize = 150;
@@ -358,8 +359,9 @@ async fn unanswered_follower_reads_do_not_displace_heartbeats() {
     followers.shutdown().await;
 }
 
-/// The keeper is delayed past the end of a lease whose heartbeat has no response. A timer in the past must not make the
-/// keeper's task spin, which would use a whole processor. In this test, a spinning task would stop the simulated time.
+/// The task that renews a lease wakes up only after the lease has ended, with a heartbeat still unanswered. A timer in
+/// the past must not make the task spin, which would use a whole processor. In this test, a spinning task would keep
+/// tokio's paused clock from advancing.
 #[test]
 fn late_timer_does_not_cause_busy_loop() {
     let (sender, receiver) = std::sync::mpsc::channel();

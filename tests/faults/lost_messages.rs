@@ -57,7 +57,8 @@ async fn write_repeated_by_sdk_is_recognised_as_applied() {
     let since_first_send = first_sent_at.get().unwrap().elapsed();
     assert_in_range("the time until the retry", since_first_send, millis(1_000)..);
 
-    // The validity counts from the first send, because followers may count the lease from the first write.
+    // The leader counts its remaining time from the first attempt, because followers may have started to time the lease
+    // when that attempt was applied.
     let remaining = pair.one.elector.leadership().unwrap().remaining();
     let expected = millis(VALIDITY) - since_first_send;
     assert_in_range("the remaining validity", remaining, expected - millis(2)..=expected);
@@ -66,11 +67,11 @@ async fn write_repeated_by_sdk_is_recognised_as_applied() {
     assert_eq!(pair.two.fencing_token(), None);
 }
 
-/// A claim is applied, but the responses to its first attempts are lost. The candidate recognises its own claim, which
-/// starts the first term.
+/// A candidate's write to acquire the lease is applied, but the responses to the first attempts are lost. The candidate
+/// recognises its own write, and starts the first term.
 #[tokio::test(start_paused = true)]
 async fn election_claim_with_lost_responses_is_adopted() {
-    /// A lost response costs an attempt of one second and a retry delay.
+    /// Each lost response delays the election by the attempt timeout of one second, plus the backoff before the retry.
     const COST_OF_LOSS: u64 = 1_500;
 
     for lost_responses in 1..=5 {
@@ -142,8 +143,8 @@ async fn renewal_duplicated_after_handoff_changes_nothing() {
     assert_eq!(pair.two.last_error(), None);
 }
 
-/// All of the leader's writes are applied, including its release, but their responses take longer than the validity
-/// (R1).
+/// All of the leader's writes are applied, including its release. But each response arrives too late to extend the
+/// lease, because the leader counts its time from when it sent the write (R1).
 #[tokio::test(start_paused = true)]
 async fn responses_slower_than_validity_do_not_extend_lease() {
     let pair = Pair::new().await;

@@ -47,8 +47,8 @@ async fn unreachable_leader_stops_before_takeover() {
 
     failover.assert_stopped_at_deadline();
     assert_eq!(pair.one.last_end(), Some(EndReason::Deadline));
-    // The validity and the lease count from the same heartbeat. Their difference contains the guard time and the
-    // tolerance for clock drift.
+    // The leader stops `VALIDITY` after its last heartbeat, and the follower takes over `LEASE` after that heartbeat.
+    // The difference allows for clock drift, and gives the leader's work time to notice the deadline.
     let shortest_gap = millis(LEASE - VALIDITY);
     assert_in_range("the time without a leader", failover.gap(), shortest_gap..=shortest_gap + millis(POLL + 100));
     assert_eq!(pair.two.fencing_token(), Some(2));

@@ -48,7 +48,7 @@ async fn pair_with_fence_record() -> Pair {
 
 #[tokio::test(start_paused = true)]
 async fn forged_zero_lease_is_treated_as_one_second() {
-    /// The shortest lease of one second, plus the margin of 25 % for the records of third-party clients.
+    /// Candidates treat each lease as at least one second, and wait 25 % longer if a third-party client wrote it.
     const SHORTEST_WAIT: u64 = 1_250;
 
     for lease in ["0s", "1ns"] {
@@ -76,8 +76,8 @@ async fn forged_negative_lease_is_reported_as_malformed() {
     assert_eq!(pair.two.last_error(), Some(ErrorKind::MalformedRecord));
 }
 
-/// Without a fence record, the candidates can't trust the fencing tokens after a forged record. So no candidate leads,
-/// and each reports the reason.
+/// The forged record erases the last fencing token, and no separate item stores that token. So no candidate can choose
+/// a safe next token: none leads, and each reports the reason.
 #[tokio::test(start_paused = true)]
 async fn forged_record_blocks_elections_without_fence_record() {
     let pair = Pair::new().await;

@@ -34,7 +34,7 @@ fn chosen_cases<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T
 /// What a change of the group's members has cost.
 #[derive(Debug)]
 struct Cost {
-    /// How often the work of a shard has started.
+    /// How many times a member has started a shard since the change, summed over all shards.
     moves: usize,
     /// The longest time from the stop of a shard's work to its next start.
     longest_gap: Duration,
@@ -95,7 +95,7 @@ async fn assert_changes_meet_targets(count: u32) {
     assert_eq!(leave.moves, its_shards);
     assert_in_range("the longest gap of a leave", leave.longest_gap, ..=millis(500));
 
-    // The worst moment for a crash is just after a heartbeat.
+    // The member crashes just after a heartbeat, when its lease takes the longest to expire.
     let crashing = members.remove(5);
     until(|| crashing.locks().held()[0].remaining > millis(VALIDITY - 50)).await;
     let began_at = fleet.measure();
@@ -105,8 +105,8 @@ async fn assert_changes_meet_targets(count: u32) {
     assert_eq!(crash.moves, its_shards);
     assert_in_range("the time after a crash", crash.settled_after, ..=millis(14_000));
 
-    // Five of ten members crash. A member monitors the members in the next three slots, and these five have adjacent
-    // slots, so some crash together with all members that monitor them.
+    // Five of ten members crash. Each member monitors the three members with the next `slot` numbers. These five have
+    // consecutive numbers, so some crash together with all members that monitor them.
     members.extend(fleet.members::<1>(count).await);
     sleep(20_000).await;
     members.sort_by_key(|member| member.shards().status().slot);
@@ -175,7 +175,7 @@ impl Deploy {
     }
 }
 
-/// Old members leave within the rebalance delay, so their shards move directly to their replacements.
+/// Each old member leaves within `rebalance_delay` of its replacement's start, so its shards move only once.
 #[test]
 fn replacements_inherit_in_a_deploy() {
     for batch_size in chosen_cases([3, 1, 10]) {
@@ -276,7 +276,7 @@ async fn crowd_that_starts_at_one_instant_starts_each_shard_once() {
 
 #[tokio::test(start_paused = true)]
 async fn full_group_refuses_a_member_until_one_is_dead() {
-    // One lock client stands in for the members of a full group, and holds all their slots.
+    // Each member of a group holds a numbered lock, its slot. One client holds all slots here, to imitate a full group.
     let fleet = Fleet::new().await;
     let slot_holder = LockClient::embedded(fleet.engine(), "locks").simulated(1_000).build().await.unwrap();
     let acquire_slot = async |slot| slot_holder.acquire(format!("g#member#{slot}")).await.unwrap();
@@ -291,8 +291,8 @@ async fn full_group_refuses_a_member_until_one_is_dead() {
     put(fleet.engine(), &record).await;
     let full_map = raw(fleet.engine(), "g#shards").await;
 
-    // The new member looks for a dead member to replace, first in a few slots and then in all slots. Each of the two
-    // rounds lasts until heartbeats show that the holders are alive.
+    // The new member looks for a dead member to replace. It watches the leases of a few members and then of all, each
+    // time until heartbeats show that those members are alive.
     let new_member = fleet.start(|member| member.count(2)).await;
     sleep(9_000).await;
     assert_eq!(kind(new_member.leave().await), ErrorKind::Refused);
@@ -316,8 +316,8 @@ fn random_fault(rng: &mut fastrand::Rng, one_in: u32) -> Fault {
     }
 }
 
-/// The simulator checks mutual exclusion with a model of the leases, and this test checks it with real leases. The
-/// `Fleet` makes the check when it is dropped.
+/// `sim/src/shards` checks mutual exclusion with a model of the leases, and this test checks it with the real lock
+/// client. The `Fleet` makes the check when it is dropped.
 #[test]
 fn no_shard_has_two_owners_under_random_faults() {
     let seeds = if is_thorough() { 30 } else { 2 };
@@ -356,6 +356,6 @@ async fn run_group_with_random_faults(seed: u64) {
     sleep(30_000).await;
 
     assert_eq!(fleet.shares().await, [SHARDS as usize / MEMBERS; MEMBERS]);
-    // A run with few moves would prove nothing.
+    // The test would prove nothing if shards had rarely changed their owner.
     assert_in_range("the starts of shards", fleet.journal().starts, 2 * SHARDS as usize + 1..);
 }

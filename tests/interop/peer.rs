@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     },
     /// An imitation of the Go client dynamolock, which replays requests that were captured from the real client.
     ScriptedGo,
-    /// Any program that implements the protocol.
+    /// Any program that implements `tests/interop/PROTOCOL.md`.
     External {
         command_line: String,
         lease_format: LeaseFormat,

@@ -38,10 +38,11 @@ pub(crate) struct Options {
     /// Measures only these clients.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<String>,
-    /// How many clients run side by side, except in `contention`, `overload`, `many` and `ladder`.
+    /// How many clients are measured concurrently. Unless `--quick` is set, the scenarios `contention`, `overload`,
+    /// `many` and `ladder` measure one at a time.
     #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
     side_by_side: usize,
-    /// How many scenarios run concurrently, among those that mostly wait. Each needs up to two processors.
+    /// How many of the mostly idle scenarios run concurrently. Each needs up to two processors.
     #[arg(long, default_value_t = 1)]
     scenarios_at_once: usize,
     /// The folder for the report.
@@ -81,12 +82,13 @@ struct Run<'a> {
     setup: Setup,
     revision: String,
     kinds: Vec<Kind>,
-    /// The names and versions of the other clients.
+    /// The names and versions of the third-party lock clients.
     peers: Vec<String>,
 }
 
 impl Run<'_> {
-    /// The results that this run adds to. Only a run of all scenarios may replace the results of another setup.
+    /// The stored results that this run adds to. Only a run of all scenarios may replace results that were measured on
+    /// another kind of host or with other settings.
     fn stored_results(&self) -> anyhow::Result<Results> {
         let path = self.options.out.join(report::RESULTS);
         let runs_all_scenarios = self.options.only.is_empty();
@@ -175,7 +177,7 @@ async fn run_scenario(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut
     Ok(())
 }
 
-/// The clients that the options select, without those whose driver is not built.
+/// The lock clients that the options select, except those whose benchmark program is not built.
 fn selected_kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
     let all = Kind::all()?;
     let names: Vec<_> = all.iter().map(|kind| kind.name.as_str()).collect();
@@ -196,7 +198,7 @@ fn selected_kinds(options: &Options) -> anyhow::Result<Vec<Kind>> {
     Ok(built)
 }
 
-/// The name and the version of a client, as its driver reports them.
+/// Starts a lock client's process, and returns the name and the version that the process reports.
 async fn version(plan: &Plan, kind: &Kind) -> anyhow::Result<String> {
     let network = plan.network().await?;
     let peer = Peer::start(kind, &network, LeaseSettings::DEFAULT).await?;

@@ -9,7 +9,7 @@ const RUN_WITH_FENCE_RECORD: &str = "dynamo-elector run billing --fence-record -
 const FOREIGN_RECORD: [(&str, &str); 4] =
     [("key", NAME), ("ownerName", "legacy"), ("leaseDuration", "5h"), ("recordVersionNumber", "v")];
 
-/// A site whose only replica finds this item in place of its record.
+/// A deployment whose only replica finds `item` in place of the election's record.
 fn site_with_item(item: &[(&str, &str)]) -> Site {
     let mut site = Site::unmonitored();
     site.put(item);
@@ -39,7 +39,8 @@ fn dead_holder_with_a_lease_of_hours() {
     operator.run_and_confirm(&site, "--fencing-token").ok();
     wait_for_work_with_token_above(&site, 1);
 
-    // On a second site, the dead holder is another lock client. Candidates that share its record need a fence record.
+    // In a second deployment, the dead holder is a third-party lock client. Such clients may overwrite the fencing
+    // token, so the candidate keeps the token in a separate item (`--fence-record`).
     let mut site = Site::unmonitored();
     site.put(&FOREIGN_RECORD);
     site.start("web-1", RUN_WITH_FENCE_RECORD);
@@ -57,7 +58,7 @@ fn unusable_record() {
     operator.run_and_confirm(&site, "repair").ok();
     wait_for_work_with_token_above(&site, 41);
 
-    // On a second site, the record has a newer format than the replica knows.
+    // In a second deployment, the election's record has a newer format than the replica knows.
     let mut newer_record = FOREIGN_RECORD.to_vec();
     newer_record.push(("stampedVersion", "2:v"));
     let site = site_with_item(&newer_record);
@@ -67,7 +68,7 @@ fn unusable_record() {
     operator.assert_ran_all("leaderelectionrecordunusable");
 }
 
-/// The table is new, as after a deletion, and other systems have accepted fencing tokens of up to 99.
+/// The table is empty, as if it had been recreated, but downstream systems have accepted fencing tokens of up to 99.
 #[test]
 fn fencing_token_that_has_gone_back() {
     let site = Site::unmonitored().with_replicas(RUN_WORKER);
@@ -78,7 +79,7 @@ fn fencing_token_that_has_gone_back() {
     operator.run(&site, "resign").ok();
     wait_for_work_with_token_above(&site, 99);
 
-    // On a second site, the replicas keep the fencing token in a fence record.
+    // In a second deployment, the replicas keep the fencing token in a separate item (`--fence-record`).
     let site = Site::unmonitored().with_replicas(RUN_WITH_FENCE_RECORD);
     site.wait_for_work();
 

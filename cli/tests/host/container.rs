@@ -128,7 +128,8 @@ fn stop_signal_of_image_stops_in_order() {
     }
 }
 
-/// A probe enters the container from outside, as `docker exec` does, and leaves its children to PID 1.
+/// A health probe enters the container from outside, as `docker exec` does. It exits before its child processes, so PID
+/// 1 must reap them.
 #[test]
 fn orphans_of_probes_are_reaped() {
     let image = Image::new(Root::Host);

@@ -1,5 +1,5 @@
-//! After a supervisor was killed, its guards release the lease promptly, but never while a process of the term is
-//! alive.
+//! `dynamo-elector run` starts its command and each health check under a guard process, which kills them if `run` dies.
+//! The guard processes then release the lease promptly, but never while a process that they supervise is alive.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ impl Drop for Stopped {
     }
 }
 
-/// The command's guard finds that the check still runs, and leaves the release to the check's guard.
+/// The command and the health check each run under a guard process. After the leader is killed, the command's guard
+/// finds that the health check still runs, and leaves the release of the lease to the other guard.
 #[test]
 fn release_waits_for_all_process_trees() {
     let place = Place::new();
@@ -70,14 +71,15 @@ fn release_waits_for_all_process_trees() {
     wait_for_release(&place);
 }
 
-/// The check outlives its killed guard by some seconds, so the command's guard must not release the lease.
+/// The guard process that supervises the health check is killed, and the health check runs on for some seconds. So the
+/// command's guard process must not release the lease.
 #[test]
 fn killed_guard_prevents_release() {
     let place = Place::new();
     let leader = start_leader_with_slow_check(&place, 8);
     let guard = guard_of_check(&leader);
 
-    // A running supervisor would kill the check when the check's guard dies.
+    // Unless suspended, the leader would kill the health check as soon as the process `guard` dies.
     place.suspend(&leader);
     kill_process(guard, Signal::KILL).unwrap();
     leader.signal(Signal::KILL);
@@ -93,13 +95,15 @@ fn stopped_leader_keeps_its_lease() {
     place.suspend(&leader);
     assert_lease_stays_held(&place);
 
-    // The guard of a suspended leader exits only when the lease is about to expire, so it can still release the lease.
+    // The guard process that supervises a suspended leader's command exits only when the lease is about to expire. So
+    // that process is still there to release the lease.
     leader.signal(Signal::KILL);
     wait_for_release(&place);
 }
 
-/// Each check has a guard and a process tree. If the leader dies while it starts a check, the guards can't know whether
-/// the check runs, and they let the lease expire. So the test kills the leader during the fourth check, which hangs.
+/// Each run of the health check is supervised by its own guard process. If the leader dies while it starts a check, the
+/// guard processes can't know whether the check runs, and let the lease expire. So the test kills the leader during the
+/// fourth check, which hangs.
 #[test]
 fn trees_of_ended_checks_do_not_prevent_release() {
     let place = Place::new();

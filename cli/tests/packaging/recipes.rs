@@ -1,4 +1,5 @@
-//! The program accepts the command lines that its documents print. The suite `host` runs the recipes to their end.
+//! `dynamo-elector` accepts the arguments of the examples in its documentation. The tests in `cli/tests/host` run
+//! examples to completion.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +20,7 @@ const DOCUMENTS: [&str; 9] = [
     "docs/shards.md",
 ];
 
-/// The documents have at least this many commands, so a smaller number means that the test has overlooked blocks.
+/// The documents call `dynamo-elector` at least this often. If the test finds fewer calls, it has missed code blocks.
 const MIN_COMMANDS: usize = 25;
 
 /// Shell functions that replace the programs which the documents call. `program` prints the first line of the output of

@@ -68,7 +68,7 @@ fn add_sections(path: &[&str], parent_help: &str, sections: &mut Vec<String>) {
     }
 }
 
-/// The text that the page must have.
+/// Generates the expected text of `docs/commands.md`.
 fn reference() -> String {
     let first_page = help(&[]);
     let verbs = commands_in(&first_page);

@@ -27,7 +27,7 @@ fn no_verb_is_content_with_the_old_record_while_the_group_works() {
     let status = table.run("status e --json").ends_with(exit::NO).json();
     assert_contains(status["problem"].as_str().unwrap(), ADVICE);
 
-    // The election's old record can be retired. `pause` still exits with 1 afterwards, until the shards are paused too.
+    // `retire` accepts the unused election. `pause` still exits with 1 afterwards, until the shards are paused too.
     assert_contains(table.run("retire e -y").ok().stderr, ADVICE);
     table.run("pause e -y").ends_with(exit::NO);
     table.run("doctor e").ok();
@@ -52,7 +52,7 @@ fn each_surface_objects_while_both_work() {
     assert_contains(&warning, "web-1");
     assert_contains(&warning, "`pause e`");
 
-    // A pause over HTTP stops the leader, but counts as refused, because shard 1 still works.
+    // A pause over HTTP stops the leader, but reports the outcome `refused`, because shard 1 is still running.
     let sidecar = table.serve("other", &["--name", "other"]);
     let accepted = sidecar.server.post("/v1/operator/pause?name=e&by=alice");
     let report = wait_for("the outcome", || {

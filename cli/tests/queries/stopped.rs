@@ -1,5 +1,5 @@
-//! The views distinguish stopped, paused and finished work. If work has ended permanently, running the command that a
-//! view suggests clears the warning.
+//! The command line and the web pages distinguish stopped, paused and finished work. If they warn about work that has
+//! ended permanently, running the command that they suggest clears the warning.
 
 use std::process::Command;
 
@@ -39,7 +39,7 @@ fn stopped_service_has_no_leader_and_finished_work_needs_none() {
     let problem = "No leader since web-1 was shut down";
     assert_contains(table.run("list").ok().stdout, problem);
 
-    // The overview shows the stopped service, and folds the finished work away.
+    // The overview page shows the stopped service, and lists the finished work in a collapsed section.
     let viewer = Viewer::new(&aws);
     let ui = viewer.start_ui();
     let overview = ui.wait_for_without("/ui/", problem, &["<code>"]);

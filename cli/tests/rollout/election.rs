@@ -1,4 +1,4 @@
-//! Both builds as candidates of one election, with `run`.
+//! An earlier release and the current build compete in one election, with `dynamo-elector run`.
 
 use dynamo_elector_rig::cli::Place;
 use serde_json::Value;
@@ -13,7 +13,7 @@ impl Workload for Election {
     }
 }
 
-/// The fencing token, the owner and the end reason of each term, as the `history` of one build shows them.
+/// The fencing token, the owner and the end reason of each term, as `history` shows them with the binary of `reader`.
 fn history(reader: &Place) -> Vec<[Value; 3]> {
     let history = reader.run("history e --json").json();
     let terms = history["terms"].as_array().unwrap();

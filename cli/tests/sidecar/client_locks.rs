@@ -91,8 +91,8 @@ fn client_that_asks_again_gets_a_dead_holders_lock_with_a_long_lease() {
     assert_eq!(two.server.post(TRY_LOCK).json()["may_be_dead"], false);
 }
 
-/// `tests/behaviour/lock/ways_to_acquire.rs` checks the same property for the library, and also varies the network
-/// latency and injects faults.
+/// The sidecar grants a free lock, and responds with 409 only if the lock is held. The library has a similar test in
+/// `tests/behaviour/lock/ways_to_acquire.rs`, which also varies the network latency and injects faults.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn free_lock_is_granted_and_busy_is_said_only_of_a_held_one() {
@@ -108,7 +108,7 @@ fn free_lock_is_granted_and_busy_is_said_only_of_a_held_one() {
         let has_older_waiter = rng.bool();
         let _case = case!(seed, slots, wait, stays_held, has_older_waiter);
 
-        // Clients of the first sidecar hold all slots.
+        // The lock admits `slots` holders at once, and that many clients of the first sidecar acquire it.
         let slots_parameter = if slots > 1 { format!("&slots={slots}") } else { String::new() };
         let path = format!("/v1/locks?name=customer/{seed}&ttl=1m{slots_parameter}");
         let mut held: Vec<Lease> = (0..slots).map(|_| Lease::take(&one.server, &path)).collect();

@@ -12,7 +12,8 @@ const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
 const CTRL_BACKSLASH: &str = "\x1c";
 const CTRL_Z_WARNING: &str = "Pressing Ctrl-Z again within 5 s terminates the command";
-/// Runs until the file `finish` exists. The first `sleep` gives the guard time to report the start of the command.
+/// A script that runs until the file `finish` exists. The first `sleep` gives `dynamo-elector` time to learn that the
+/// script has started.
 const WORK: &str = "sleep 0.3; echo ready >> log; until test -e finish; do sleep 0.05; done";
 
 /// Runs the script `job` under `verb`, and calls `check` when the job is ready. Does so twice: from a shell script, and
@@ -102,7 +103,7 @@ fn command_of_lock_survives_each_key_that_it_handles() {
     });
 }
 
-/// The portable guard does not give the terminal to a command whose input is redirected.
+/// With `--portable-guard`, a command whose stdin is redirected does not become the terminal's foreground job.
 #[test]
 fn command_with_redirected_input_gets_ctrl_c() {
     let job = format!("trap 'sleep 0.3; exit 4' INT; {WORK}");
@@ -124,7 +125,8 @@ fn sigint_of_a_process_stops_the_command_also_at_a_terminal() {
     });
 }
 
-/// The second case redirects stdin, because the portable guard then does not give the terminal to the command.
+/// The second case redirects stdin, because with `--portable-guard` the command then does not become the terminal's
+/// foreground job.
 #[test]
 fn second_ctrl_z_stops_a_command_that_survives_ctrl_c() {
     let job = format!("trap 'echo >> keys' INT; trap 'echo stopped >> log; exit 0' TERM; {WORK}");

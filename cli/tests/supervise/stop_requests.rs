@@ -1,4 +1,4 @@
-//! The verbs that stop work either wait until the work has stopped, or say that it has not.
+//! Subcommands that stop work, such as `pause`, either wait until the work has stopped, or say that it has not.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use dynamo_elector_rig::cli::{Place, Running, built_program, wait_until};
 /// Work that ignores the stop signal, and writes until it is killed or the file `finish` exists.
 const STUBBORN: &str = "trap '' TERM; while [ ! -e finish ]; do echo >> log; sleep 0.05; done";
 
-/// The exit status of a request whose work has not stopped yet.
+/// The exit status of a subcommand such as `pause` if the work that it should stop is still running.
 const IN_PROGRESS: i32 = 2;
 
 /// The ways to run the script `work`.

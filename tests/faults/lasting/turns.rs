@@ -18,7 +18,7 @@ use crate::support::{drop_after, millis, simulated, sleep, within};
 /// How long a caller waits for the lock.
 const PATIENCE: u64 = 1_000;
 
-/// The share of the possible turns that an overloaded lock must serve.
+/// The fraction of its ideal throughput that an overloaded lock must reach.
 const MIN_SHARE: f64 = 0.8;
 
 /// How a caller gives up.
@@ -112,11 +112,11 @@ const OVERLOAD: Load = Load {
 };
 
 impl Load {
-    /// The shortest possible time of a turn, which needs a claim, the work and a release.
+    /// The shortest time in which one caller can acquire the lock, do its work and release the lock.
     fn turn_time(self) -> u64 {
         let requests = match self.records {
             Records::KeptAfterRelease | Records::DeletedOnRelease => 2,
-            // The fence record is read and written too.
+            // The separate item that stores the fencing token costs a read and a write more.
             Records::WithFenceRecord => 4,
         };
         self.hold + requests * self.round_trip
@@ -157,7 +157,8 @@ impl Load {
         tokio::time::timeout_at(start + millis(time_limit), resource.work(self.hold)).await.is_ok()
     }
 
-    /// Runs the load. Returns the turns that were served while callers arrived, as a share of the possible turns.
+    /// Runs the load. Returns how many callers finished their work within `length`, as a fraction of the number that an
+    /// ideal lock would have served.
     async fn served_share(self, clients: &[Client], seed: u64) -> f64 {
         let resource = Arc::new(Resource::default());
         let served = Arc::new(AtomicU64::new(0));
@@ -192,14 +193,13 @@ impl Load {
         served as f64 / possible as f64
     }
 
-    /// Checks that the lock serves at least [`MIN_SHARE`] of the possible turns, on a network without loss or
-    /// throttling.
+    /// Checks that the lock reaches [`MIN_SHARE`] of its ideal throughput, if no request is lost or throttled.
     fn assert_served(self, seed: u64) {
         self.assert_served_on(Network::default, seed, MIN_SHARE);
     }
 
-    /// Checks that at least `min_share` of the possible turns are served. Also checks that the lock is free after the
-    /// load, and that a turn then costs as few requests as usual.
+    /// Checks that the lock reaches `min_share` of its ideal throughput. Also checks that each client can afterwards
+    /// acquire and release the lock promptly, with few requests.
     fn assert_served_on(self, network: fn() -> Network, seed: u64, min_share: f64) {
         let load = self;
         let _case = case!(load);
@@ -272,7 +272,7 @@ fn throttled_lock_uses_the_capacity_that_is_left() {
 
     for clients in [1, 3] {
         let load = Load { clients, round_trip: 20, length: 20_000, ..OVERLOAD };
-        // A turn needs two writes, so the partition allows 5 of the 22 turns per second that the round trip allows.
+        // Each caller needs two writes, so the throttled DynamoDB partition serves 5 callers per second instead of 22.
         let turns_per_second = WRITES_PER_SECOND / 2.0;
         let possible_share = turns_per_second * millis(load.turn_time()).as_secs_f64();
 
@@ -288,7 +288,7 @@ fn overloaded_lock_works_despite_lost_messages() {
 
     for clients in [1, 3] {
         let load = Load { clients, length: 30_000, ..OVERLOAD };
-        // Each of the two requests of a turn may be lost, which delays the turn until the request is sent again.
+        // A request to acquire or release the lock may be lost, which delays the caller until the request is resent.
         let turn_time = load.turn_time() as f64;
         let possible_share = turn_time / (turn_time + 2.0 * LOSS * RESEND_AFTER);
 
@@ -391,7 +391,7 @@ async fn rival_in_a_crash_loop_costs_only_its_leases() {
             rival.connect(&network);
             let lock = rival.locks.acquire("job").await.unwrap();
 
-            // Dropping the client stops its keeper, so the lock is neither renewed nor released.
+            // Dropping the client stops its background tasks, so the lock is neither renewed nor released.
             crashes += 1;
             drop(rival);
             sleep(15_000).await;

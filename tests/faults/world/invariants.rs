@@ -11,7 +11,7 @@ use super::journal::Journal;
 /// For how long the check of mutual exclusion counts a leader's work as active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Acts {
-    /// The work counts only while its lease is valid. It may run longer, and then relies on fencing.
+    /// The work counts as active only while its lease is valid. It may run longer, and then relies on fencing.
     WhileValid,
     /// The work stops when its lease is no longer valid, so it must have stopped before the next term begins (I5).
     UntilItEnds,
@@ -20,7 +20,7 @@ pub(crate) enum Acts {
 /// Why a process is exempt from mutual exclusion for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Excuse {
-    /// The process may consider an expired lease valid (A5). The fence must still refuse its writes.
+    /// The process may consider an expired lease valid (A5). Its writes with a stale fencing token must still fail.
     WrongClock,
     /// The process knows that its lease has expired, but its work has had no time to stop.
     Suspended,
@@ -51,8 +51,8 @@ pub(crate) struct Invariants {
     violations: Mutex<Vec<String>>,
 }
 
-/// The work of a term owns this guard while it runs. The invariants keep a view of the leadership until the guard is
-/// dropped, so the lease is not released earlier.
+/// The work of a term owns this guard while it runs. Until the guard is dropped, [`Invariants`] holds the term's
+/// `LeadershipView`, which delays the release of the lease.
 pub(crate) struct WorkGuard {
     invariants: Arc<Invariants>,
     election: String,

@@ -39,8 +39,8 @@ impl Process {
     }
 }
 
-/// The time for which a process certainly considered itself the leader: from the end of the first check that returned
-/// `true` to the start of the last such check.
+/// A period in which a process certainly considered itself the leader: from the end of the term's first call of
+/// `is_valid()` that returned `true` to the start of the last such call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Belief {
     pub(crate) process: Process,
@@ -49,8 +49,8 @@ pub(crate) struct Belief {
     pub(crate) until: u64,
 }
 
-/// Each belief has a slot of this size in the file. Each successful check of the leadership rewrites the last slot, so
-/// a killed process loses at most its last check.
+/// The size of one [`Belief`] in the file `beliefs`. A leader rewrites its last entry whenever `is_valid()` returns
+/// `true`, so the file of a killed process lacks at most the last call.
 const SLOT_BYTES: usize = 64;
 
 /// The two journal files of one process.
@@ -79,7 +79,7 @@ impl Journal {
     }
 }
 
-/// All beliefs of a process, in the order in which they began.
+/// Parses the periods in which a process considered itself the leader, oldest first.
 pub(crate) fn parse_beliefs(text: &str, process: Process) -> Vec<Belief> {
     let parse_line = |line: &str| {
         let numbers: Vec<u64> = line.split_whitespace().map(|word| word.parse().unwrap()).collect();
@@ -88,7 +88,8 @@ pub(crate) fn parse_beliefs(text: &str, process: Process) -> Vec<Belief> {
     text.lines().map(parse_line).collect()
 }
 
-/// Reads only the last belief of a process, which shows whether the process leads at the moment.
+/// Reads only the last period in which a process considered itself the leader. Its end shows if the process still
+/// leads.
 pub(crate) fn last_belief(folder: &Path, process: Process) -> Option<Belief> {
     let file = File::open(process.file(folder, "beliefs")).ok()?;
     let slots = file.metadata().ok()?.len() / SLOT_BYTES as u64;
@@ -121,7 +122,7 @@ pub(crate) struct JobRun {
     pub(crate) attempt: u32,
 }
 
-/// What a process records besides its beliefs.
+/// An entry in the `events` file of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
     /// The work of a term has begun.

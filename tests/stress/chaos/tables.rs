@@ -8,7 +8,7 @@ use dynamo_elector_rig::server::{Request, Response, Server};
 pub(crate) const ELECTION: &str = "chaos";
 pub(crate) const LOCKS_TABLE: &str = "locks";
 pub(crate) const EFFECTS_TABLE: &str = "effects";
-/// The keys of the two items that leaders write, with and without a fence.
+/// The keys of the two items that leaders write. Only writes to the first item are conditional on the fencing token.
 pub(crate) const FENCED_KEY: &str = "fenced";
 pub(crate) const UNFENCED_KEY: &str = "unfenced";
 
@@ -20,15 +20,15 @@ pub(crate) struct Effect {
     pub(crate) is_accepted: bool,
 }
 
-/// Effects in the order in which the engine accepted or refused them.
+/// The leaders' writes to [`EFFECTS_TABLE`], in the order in which the embedded DynamoDB accepted or refused them.
 pub(crate) type Effects = Arc<Mutex<Vec<Effect>>>;
 
 #[derive(Clone)]
 struct RecordingStore {
     engine: Embedded,
     effects: Effects,
-    /// A request holds this mutex until its effect is recorded, so that `effects` lists the writes in the order in
-    /// which the engine handled them.
+    /// Held while a request is handled and recorded, so that `effects` lists the writes in the order in which `engine`
+    /// handled them.
     one_at_a_time: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -63,7 +63,7 @@ impl RecordingStore {
     }
 }
 
-/// Returns `None` if the request is no write to the table of effects.
+/// The fencing token that a request writes to [`EFFECTS_TABLE`], or `None` for any other request.
 fn fencing_token_of_effect(request: &Request) -> Option<u64> {
     if request.operation() != Some("UpdateItem") || request.json["TableName"] != EFFECTS_TABLE {
         return None;

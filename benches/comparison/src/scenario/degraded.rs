@@ -55,13 +55,13 @@ pub(crate) async fn run_dead(plan: &Plan, kind: &Kind) -> anyhow::Result<Measure
     Ok(holder.measurement(from))
 }
 
-/// A client that holds locks on an engine of its own.
+/// A client that holds locks in an embedded DynamoDB that no other client uses.
 struct Holder {
     _network: Network,
     peer: Peer,
     settings: LeaseSettings,
     locks: usize,
-    /// The position in the driver's events just before the client acquired the locks.
+    /// The position in the event log of `peer` just before it acquired the locks.
     mark: Mark,
 }
 
@@ -76,7 +76,7 @@ impl Holder {
         Ok(Self { _network: network, peer, settings, locks, mark })
     }
 
-    /// Counts all losses since the acquisitions, and the writes since `from`.
+    /// Counts the locks that the client has lost at any time, and its writes since `from`.
     fn measurement(&self, from: u64) -> Measurement {
         let end = now();
         let events = self.peer.events_since(self.mark);

@@ -16,20 +16,21 @@ use crate::statistics::{SECONDS_PER_HOUR, Summary, milliseconds, seconds};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MINUTE_IN_NANOS: u64 = 60_000_000_000;
-/// The mean time between the starts of two holds of one group.
+/// The mean time between the starts of two measurements of one [`Holds`].
 const SECONDS_BETWEEN_STARTS: f64 = 1.5;
 
 const SHORT: Holds = Holds { seconds: 0.0..2.0, count: Amount { quick: 2, full: 60 } };
 const MEDIUM: Holds = Holds { seconds: 2.0..30.0, count: Amount { quick: 2, full: 60 } };
 const LONG: Holds = Holds { seconds: 90.0..100.0, count: Amount { quick: 1, full: 20 } };
 
-/// A group of holds, whose lengths are spread evenly over a range.
+/// How many locks the holder acquires, and for how long. The hold times are spread evenly over `seconds`.
 struct Holds {
     seconds: Range<f64>,
     count: Amount,
 }
 
-/// A gap lasts from when the release was applied until the next holder was informed.
+/// The results for one client. A gap lasts from when the table applied a release until the waiter reported that it had
+/// acquired the lock.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     /// The gaps after holds of up to 2 s.
@@ -40,7 +41,7 @@ pub(crate) struct Measurement {
     pub(crate) long_gap_ms: Summary,
     /// The requests of one waiter after its first minute, per heartbeat of the holder.
     pub(crate) requests_per_heartbeat: f64,
-    /// The price of those requests.
+    /// The price of one waiter's requests after its first minute.
     pub(crate) microdollars_per_hour: f64,
 }
 
@@ -90,8 +91,7 @@ fn summarize_gaps(waits: &[Wait]) -> Summary {
 }
 
 impl Pair {
-    /// Measures one wait for each hold of the group. Each hold has its own lock, and the holds begin one after the
-    /// other.
+    /// Measures one wait for each hold time of `holds`. The waits use separate locks, and their starts are staggered.
     async fn measure_waits(&self, plan: &Plan, holds: Holds) -> anyhow::Result<Vec<Wait>> {
         let Range { start: shortest, end: longest } = holds.seconds;
         let count = plan.count(holds.count);
@@ -110,7 +110,7 @@ impl Pair {
         let Self { network, holder, next } = self;
         holder.acquire(key, TIMEOUT).await?;
 
-        // Each wait has a client of its own, so that the waits do not share a budget of reads.
+        // Each wait has a client of its own, so that the waits do not share one client's rate limit for reads.
         let mark = next.send(&format!("follow {key} 1"))?;
         let as_following = |event: &Event| match event {
             Event::Following { key: followed, .. } if followed == key => Some(()),

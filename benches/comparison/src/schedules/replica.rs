@@ -20,7 +20,7 @@ const EACH_SECOND: &str = "* * * * * *";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scheduler {
-    /// This crate's schedule.
+    /// The `Schedule` of dynamo-elector.
     Schedule,
     /// tokio-cron-scheduler, in each replica.
     TokioCron,
@@ -43,7 +43,7 @@ pub(crate) struct Options {
     endpoint: Option<String>,
 }
 
-/// A run that has begun.
+/// The start of one run of a job.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Start {
     /// The Unix time, in seconds, for which the run was scheduled. tokio-cron-scheduler does not report that time, so

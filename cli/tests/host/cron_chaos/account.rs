@@ -17,12 +17,13 @@ use crate::support::{start_cron_replica, unix_second};
 struct Job {
     /// The shell script that the job runs after it has written `began` to the journal.
     script: &'static str,
-    /// The line alternates between these periods, in seconds.
+    /// Edits of the crontab switch the job between these periods, in seconds.
     periods: [i64; 2],
 }
 
 const JOBS: [Job; 3] = [
-    // This job runs nearly all the time, so edits come during its runs. It logs `overlap` if two of its runs overlap.
+    // This job runs nearly all the time, so the crontab is edited while it runs. It logs `overlap` if two of its runs
+    // overlap.
     Job { script: "exec 9> lock; flock -n 9 || note overlap; sleep 1.8; note done", periods: [2, 4] },
     // This job does its work in a background process.
     Job { script: "( sleep 1.5; note done ) &", periods: [1, 6] },
@@ -78,7 +79,7 @@ struct Occurrence {
     second: i64,
 }
 
-/// A line of the journal.
+/// A line of the file `journal`, in which the jobs log their progress.
 #[derive(Debug)]
 struct Note {
     occurrence: Occurrence,
@@ -95,9 +96,10 @@ enum Outcome {
     FailedAndTold,
     StoppedAndTold,
     NotStartedAndTold,
-    /// The leader has recorded the failure, and was killed before it ran the hook. The manual lists this limit.
+    /// The leader has recorded the failure, and was killed before it ran the hook `--on-failure`.
+    /// `docs/internals/rules.md` lists this limitation.
     LeaderKilledBeforeTelling,
-    /// The occurrence has not succeeded, and nobody was told. This outcome fails the test.
+    /// The scheduled run has not succeeded, and the hook `--on-failure` has not run for it. This fails the test.
     Unaccounted,
 }
 
@@ -184,7 +186,7 @@ impl Fleet {
         notes
     }
 
-    /// Waits for a new run of each line, so that no job can stand still unnoticed.
+    /// Waits for a new run of each crontab line, so that the test fails if a job is no longer scheduled.
     #[track_caller]
     fn wait_for_all_lines(&self) {
         let now = Timestamp::now().as_second();
@@ -277,8 +279,8 @@ impl Fleet {
             "began failed" if is_told => Outcome::FailedAndTold,
             "began" if is_told => Outcome::StoppedAndTold,
             "" if is_told => Outcome::NotStartedAndTold,
-            // A kill does not excuse a run that has logged only `began`, because the next leader must report a run that
-            // the kill has interrupted.
+            // A run that has logged only `began` must be reported even if its leader was killed, because the next
+            // leader reports interrupted runs.
             "began failed" | "" if is_near_kill => Outcome::LeaderKilledBeforeTelling,
             _ => Outcome::Unaccounted,
         }

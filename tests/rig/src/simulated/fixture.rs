@@ -166,7 +166,7 @@ impl Deref for TestClient {
 
 impl Drop for TestClient {
     fn drop(&mut self) {
-        // Stopping the keeper ensures that the client's leases send no request after the check below.
+        // Stop the client's background tasks, so that they send no request after the IAM policy check below.
         self.locks.fail_keeper();
 
         // A second panic would abort all tests.

@@ -1,5 +1,5 @@
 //! Checks the leaders that were frozen (SIGSTOP) for longer than a lease. After the thaw (SIGCONT), a leader's first
-//! check must report the loss, and its cancellation token must fire promptly.
+//! call of `is_valid()` must return `false`, and its cancellation token must fire promptly.
 
 use dynamo_elector::Timing;
 
@@ -7,17 +7,17 @@ use super::super::evidence::Evidence;
 use super::super::faults::{InjectedFault, Kind};
 use super::super::journal::{Check, Event, MILLISECOND, nanos, seconds};
 
-/// A cancellation token must fire within this time after the deadline. For a frozen process the time counts from the
-/// moment at which the process could run again.
+/// A term's cancellation token must fire within this time after the leader's lease is no longer valid. For a frozen
+/// process, the time counts from SIGCONT.
 const CANCELLED_WITHIN: u64 = 250 * MILLISECOND;
 
 /// What a frozen leader did when it could run again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Thaw {
     pub(crate) stopped_for: u64,
-    /// The time from the thaw until the first check reported the loss.
+    /// The time from SIGCONT until `is_valid()` first returned `false`.
     pub(crate) checked_after: u64,
-    /// The time from the thaw until both a task and a thread had seen the cancellation token fire.
+    /// The time from SIGCONT until both a tokio task and a plain thread had seen the cancellation token fire.
     pub(crate) cancelled_after: u64,
     /// The part of `cancelled_after` in which the thread that polls `is_valid()` got no CPU time.
     pub(crate) starved_for: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Thaw {
 #[derive(Default)]
 pub(super) struct FrozenLeaders {
     pub(super) count: usize,
-    /// One entry for each frozen leader that noticed its loss at the first check.
+    /// One entry for each frozen leader whose first call of `is_valid()` after SIGCONT returned `false`.
     pub(super) thaws: Vec<Thaw>,
 }
 
@@ -66,9 +66,9 @@ fn find_thaw(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed_at: u
     let seen_by_task = cancellation_time(events, term, "task");
     let seen_by_thread = cancellation_time(events, term, "thread");
 
-    // A check that began before the stop may also have got its result before the stop. If that check returned `true`,
-    // the next check counts. If it returned `false`, the term expired just before the stop, and the cancellation token
-    // must still fire.
+    // A call of `is_valid()` that began before SIGSTOP may also have got its result before SIGSTOP. If the result was
+    // `true`, the next call is judged instead. If it was `false`, the term expired just before SIGSTOP, and the
+    // cancellation token must still fire.
     let mut checks_of_term = checks(events).filter(|check| check.fencing_token == term);
     let first_check = checks_of_term.find(|check| check.from >= thawed_at || !check.is_valid);
     let is_checked_after_thaw = first_check.is_some_and(|check| check.until >= thawed_at);
@@ -96,7 +96,7 @@ fn find_thaw(evidence: &Evidence, fault: &InjectedFault, term: u64, thawed_at: u
     }))
 }
 
-/// When this waiter saw the term's cancellation token fire.
+/// When `wanted_waiter`, which is `task` or `thread`, saw the term's cancellation token fire.
 fn cancellation_time(events: &[Event], term: u64, wanted_waiter: &str) -> Option<u64> {
     events.iter().find_map(|event| match event {
         Event::Cancelled { fencing_token, at, waiter } if *fencing_token == term && waiter == wanted_waiter => {

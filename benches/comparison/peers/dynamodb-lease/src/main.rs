@@ -1,4 +1,4 @@
-//! The driver for the crate dynamodb-lease.
+//! The program through which the comparison benchmark controls a lock client of the crate dynamodb-lease.
 
 // This project has its own `Cargo.lock`, so it includes these files instead of depending on their crates.
 #[path = "../../../../../tests/rig/src/clock.rs"]
@@ -26,8 +26,8 @@ async fn main() {
     let settings = Settings::from_env();
     let client = connect(&settings).await.unwrap_or_else(|error| fail(&error));
 
-    // The client offers neither `keep` nor `notifies`: a release deletes the record, and only `is_healthy` shows a
-    // loss.
+    // `offers` is empty, because dynamodb-lease can't keep the record after a release, and does not report a lost lease
+    // unless `is_healthy` is called.
     let info = ClientInfo { name: "dynamodb-lease", version: VERSION, offers: &[], promise: None };
     serve(info, &settings, Leases { client, settings: settings.clone() }).await;
 }
