@@ -58,18 +58,20 @@ fn restricted_apis_are_used_only_where_allowed() {
         let file = file.as_str();
         let module = module_of(file);
 
-        // R6: an ADD that is applied twice would raise the fencing token twice.
+        // A retried `ADD` could be applied twice, and raise the fencing token twice (R6 in `docs/internals/rules.md`).
         assert_unused(file, code, "\"ADD ", "a fencing token must be written with SET");
 
-        // R10: recorders and subscribers are user code, which must not run on the keeper thread. The builder runs on
-        // the user's runtime, and the keeper names `tracing` only to switch tracing off.
+        // Metrics recorders and tracing subscribers are user code, which must not run on the keeper thread, where it
+        // could delay heartbeats (R10 in `docs/internals/rules.md`). The builder runs on the user's runtime, and the
+        // keeper names `tracing` only to switch tracing off.
         if module != "telemetry" && !["lock/builder.rs", "lease/keeper.rs"].contains(&file) {
             assert_unused(file, code, "tracing::", "only the telemetry thread may trace");
             assert_unused(file, code, "metrics::", "only the telemetry thread may record metrics");
         }
 
         if module != "clock" {
-            // Schedules, checkpoints and records have wall-clock times in their API, so their files may name the type.
+            // Schedules, checkpoints and records have wall-clock times in their API, so their files may name
+            // `SystemTime`.
             let may_name_type = module == "schedule" || ["shards/admin.rs", "store/format/record.rs"].contains(&file);
             let wall_clock = if may_name_type { "SystemTime::now" } else { "SystemTime" };
             assert_unused(file, code, wall_clock, "only the module `clock` may read a clock");
@@ -77,8 +79,8 @@ fn restricted_apis_are_used_only_where_allowed() {
         }
     }
 
-    // R9: on Linux only CLOCK_BOOTTIME counts suspended time. Only a real suspend would show the difference, so the
-    // test checks the source.
+    // A lease must expire during a suspend too (R9 in `docs/internals/rules.md`), and on Linux that needs
+    // `CLOCK_BOOTTIME`. Only a real suspend would reveal a wrong clock, so the test checks the source.
     let reads_boottime = sources["clock.rs"].contains("clock_gettime(rustix::time::ClockId::Boottime)");
     assert!(reads_boottime, "the clock is not CLOCK_BOOTTIME");
 
@@ -205,7 +207,7 @@ fn documented_notice(timing: Timing) -> Duration {
     Duration::from_millis(millis.next_multiple_of(100))
 }
 
-/// The manual's table of grace periods has a row for each profile, with the numbers of the code.
+/// The table of grace periods in `docs/rust-services.md` must match the code for each preset of `Timing`.
 #[test]
 fn documented_grace_periods_match_code() {
     let builder = read("src/elector/builder.rs");

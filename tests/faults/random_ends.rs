@@ -32,7 +32,7 @@ fn disturb(replica: &Replica, set_back_at: &mut Instant, mut rng: Rng) {
 
     match rng.u16(..2_000) {
         0..6 if leads_with_correct_clock(replica) => replica.suspend(millis(rng.u64(100..15_000))),
-        // A clock can only go back to a time that it has shown before, so it must have run for long enough.
+        // A simulated clock can't go back beyond its start, so it must first have run for longer than the step back.
         6..9 if set_back_at.elapsed() > millis(LONGEST_STEP_BACK) => {
             *set_back_at = Instant::now();
             replica.set_clock_back(millis(rng.u64(1_000..LONGEST_STEP_BACK)));

@@ -33,8 +33,8 @@ async fn assert_election_halts(pair: &Pair, kind: ErrorKind) {
     for (replica, requests) in pair.replicas().into_iter().zip(requests) {
         assert!(!replica.leads());
         replica.assert_unready_because(kind);
-        // A replica sends a claim, tries for one lease duration to release that claim, and then claims again. This
-        // takes up to three requests per second.
+        // A replica tries to acquire the lease. In case the failed write was applied, it then tries to release the
+        // lease for one lease duration, and starts over. This takes up to three requests per second.
         assert_in_range("the requests in ten minutes", requests.count(), 50..=1_800);
     }
     assert_in_range("the counted failures", pair.store_failures(kind).await, 51.0..);
@@ -64,7 +64,7 @@ async fn election_resumes_after_table_is_recreated() {
 }
 
 /// The table is deleted and immediately created again. The leader's next heartbeat finds that the record is gone, and
-/// the next term starts only after the leader's lease.
+/// the next term starts only after the leader's lease has expired.
 #[tokio::test(start_paused = true)]
 async fn replaced_table_admits_no_leader_before_lease_expires() {
     let pair = Pair::new().await;

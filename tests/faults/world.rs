@@ -22,8 +22,8 @@ pub(crate) use self::invariants::{Acts, Invariants};
 use crate::roles::Role;
 use crate::support::{Idle, cut, key_of, simulated, sleep};
 
-/// How long a leader's work may take to learn that a clock jump has ended its term. The keeper checks for clock jumps
-/// every 250 ms.
+/// How long a leader's work may take to learn that a clock jump has ended its term. The lock client checks for clock
+/// jumps every 250 ms.
 const CLOCK_CHECK: Duration = Duration::from_millis(300);
 
 pub(crate) struct World {
@@ -203,7 +203,7 @@ impl Replica {
     pub(crate) fn set_network(&self, mut next_fault: impl FnMut() -> Fault + Send + 'static) {
         let Self { name, stopped_until, invariants, fault_count, .. } = self.clone();
         self.network.set(move |call: &Call| {
-            // A machine that stands still sends nothing.
+            // While `stand_still` simulates a hypervisor pause, no request leaves the machine.
             let stands_still = stopped_until.lock().unwrap().is_some_and(|until| Instant::now() < until);
             let fault = if stands_still { Fault::LoseRequest } else { next_fault() };
             if fault != Fault::Deliver {
@@ -223,10 +223,8 @@ impl Replica {
         self.set_network(|| Fault::Deliver);
     }
 
-    /// Cuts the process off from the store for good.
-    ///
-    /// Its terms end at their deadlines, and the invariants cover them until then.
-    /// `shutdown` frees the process's tasks after `linger` milliseconds.
+    /// Simulates a crash by cutting the process off from the store for good. The process's terms last until their
+    /// leases expire, and are checked for overlap until then. `shutdown` frees its tasks after `linger` milliseconds.
     pub(crate) fn crash(&self, linger: u64, shutdown: impl Future<Output = ()> + Send + 'static) {
         self.note("crashes");
         cut(&self.network);
@@ -248,7 +246,7 @@ impl Replica {
     pub(crate) fn stand_still(&self, time: Duration) {
         self.note(&format!("stands still for {time:?}"));
 
-        // If the machine already stands still, `time` extends the stop.
+        // If the machine is already paused, `time` extends that pause.
         let mut stopped_until = self.stopped_until.lock().unwrap();
         let now = Instant::now();
         let until = stopped_until.unwrap_or(now).max(now) + time;
@@ -258,7 +256,7 @@ impl Replica {
         self.locks.stand_still(time);
     }
 
-    /// Sets the machine's clock back, which the keeper notices at its next comparison of the clocks.
+    /// Sets the machine's clock back. The lock client notices the jump within [`CLOCK_CHECK`].
     pub(crate) fn set_clock_back(&self, time: Duration) {
         self.note(&format!("has its clock set back by {time:?}"));
         self.invariants.excuse(&self.name, Excuse::WrongClock, Instant::now() + CLOCK_CHECK);
@@ -266,8 +264,8 @@ impl Replica {
     }
 }
 
-/// Tests that the invariants detect a split brain. The leader's clock stops, so the leader continues beside its
-/// successor. The test does not register an [`Excuse`] for that fault, so the overlap must be reported.
+/// Tests that [`Invariants`] detects a split brain. The leader's clock stops, so the leader continues beside its
+/// successor. The test does not tell `Invariants` to tolerate the stopped clock, so the overlap must be reported.
 #[test]
 #[should_panic(expected = "act in e at the same time")]
 fn two_leaders_are_found() {

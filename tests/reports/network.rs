@@ -11,7 +11,7 @@ pub(crate) enum Requests {
     All,
     Reads,
     Writes,
-    /// The requests for all records except the election's own: the schedule, jobs, history, fence, map and slots.
+    /// The requests for all records except the election's own, such as a schedule, the term history or a shard map.
     SideRecords,
     /// A third of all requests, at random.
     RandomThird,

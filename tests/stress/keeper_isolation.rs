@@ -1,4 +1,5 @@
-//! User code that holds, delays or repeats calls must not delay the keeper's heartbeats or deadlines.
+//! The keeper is the thread that renews a client's leases and ends them at their deadlines. User code must not be able
+//! to delay it, for example by holding a status or by calling the client in a loop.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -332,7 +333,7 @@ fn end_reason_is_set_before_cancellation() {
 
     for result in results {
         let reasons = result.unwrap();
-        // Any forced reason passes, because on a slow machine the deadline may come before the forced release.
+        // Any reason for a lost lease passes, because on a slow machine the lease may expire before `force_release`.
         assert!(reasons.in_status.is_some_and(EndReason::is_forced), "{reasons:?}");
         assert_eq!(reasons.in_leadership, reasons.in_status);
     }

@@ -67,7 +67,7 @@ pub(crate) fn inject_fault(place: &Place, replica: &Running, rng: &mut Rng) {
     }
 }
 
-/// The index of the replica that leads. Only a leader has a guard.
+/// The index of the replica that leads, which is recognised by having a child process.
 fn find_leader(replicas: &[Running]) -> Option<usize> {
     replicas.iter().position(|replica| !children(replica.pid()).is_empty())
 }

@@ -1,4 +1,5 @@
-//! The limits of the portable guard. `.ci/guards` tests what this guard shares with the guard for Linux.
+//! The limits of `--portable-guard`, which kills a command's processes without Linux-only features. The script
+//! `.ci/guards` runs the general tests of supervision with that guard too.
 
 use std::fs::File;
 

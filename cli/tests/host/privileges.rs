@@ -17,7 +17,7 @@ const NOBODY: &str = "65534";
 const OTHER_USER: &str = "65533";
 
 const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
-/// The launcher for root with the default capabilities of Docker.
+/// A command prefix that runs the supervisor as root with the default capabilities of Docker.
 const AS_IN_DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,\
                             +setpcap,+net_bind_service,+net_raw,+sys_chroot,+mknod,+audit_write,+setfcap";
 
@@ -26,9 +26,9 @@ const AS_IN_DOCKER: &str = "setpriv --bounding-set=-all,+chown,+dac_override,+fo
 const ACT: &str = r#"
     echo "$ELECTION_FENCING_TOKEN $(id -u)" >> starts
     while test -e hold; do echo "$(date +%s%N) $ELECTION_FENCING_TOKEN main" >> journal; sleep 0.02; done"#;
-/// Runs `act` as [`OTHER_USER`] through a set-user-ID binary, as `sudo` does.
+/// Runs the script [`ACT`] as [`OTHER_USER`] through a set-user-ID binary, as `sudo` does.
 const LIKE_SUDO: &str = "./become --reuid=65533 sh act";
-/// Runs `act` as [`OTHER_USER`] with the capability to change the user, as `gosu` does.
+/// Runs the script [`ACT`] as [`OTHER_USER`] with the capability to change the user, as `gosu` does.
 const LIKE_GOSU: &str = "setpriv --reuid=65533 sh act";
 
 fn prepared_place() -> Place {
@@ -49,7 +49,7 @@ fn start(place: &Place, launcher: &str, arguments: &str) -> Running {
     place.logged(shell)
 }
 
-/// Lets all processes of `act` end by themselves.
+/// Makes all processes that run the script [`ACT`] exit. That script loops while the file `hold` exists.
 fn end_act(place: &Place) {
     std::fs::remove_file(place.path().join("hold")).unwrap();
 }
@@ -69,8 +69,8 @@ fn wait_for_status(server: &Server, path: &str, status: u16) -> Response {
     })
 }
 
-/// Each launcher lets a command change its user, and denies the supervisor the capability to kill that user's
-/// processes.
+/// In each case, the supervisor's capabilities let its command become another user, but don't let the supervisor kill
+/// that user's processes.
 #[test]
 #[ignore = "needs root"]
 fn process_that_could_lose_the_right_to_kill_starts_nothing() {
@@ -189,7 +189,8 @@ fn job_that_outlives_its_lease_fails_livez_and_gets_no_twin() {
     assert_survivor_is_reported_and_waited_for("cron --name e crontab", "");
 }
 
-/// A supervisor that is PID 1 exits, so that the kernel kills all processes of the container.
+/// A supervisor that is PID 1 and can't kill its command must exit, so that the kernel kills all processes of the
+/// container.
 #[test]
 #[ignore = "needs root"]
 fn container_ends_with_a_command_that_cannot_be_killed() {

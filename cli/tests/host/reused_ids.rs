@@ -45,7 +45,7 @@ const REPORT: &str = r#"
 for id in "${unrelated[@]}"; do kill -USR1 $id; wait $id; kill -l $? >> signals; done
 "#;
 
-/// Runs a scenario, and returns the names of the signals that have killed the unrelated processes.
+/// Runs the shell script `scenario`. For each process that has reused an id, returns the signal that has killed it.
 #[track_caller]
 fn signals_after(scenario: &str, options: &[&str]) -> Vec<String> {
     let place = Place::new();
@@ -90,8 +90,8 @@ fn guard_spares_the_id_of_a_killed_supervisor() {
     }
 }
 
-/// This test omits the portable guard, because that guard learns only by polling that a process group is empty, and so
-/// can't give this guarantee.
+/// This test omits `--portable-guard`, because that guard learns only by polling that a process group is empty. After
+/// being suspended, it may therefore signal a new group that has reused the id.
 #[test]
 fn guard_spares_the_id_of_a_group_that_became_empty_while_the_guard_was_suspended() {
     let scenario = "

@@ -141,7 +141,7 @@ fn processes_that_fork_without_end_are_killed_without_privileges() {
 
     let place = Place::new();
     let mut terminal = Terminal::open_without_root(&place);
-    // A chain also ends when the test removes its folder.
+    // `f` forks itself `$1` times in sequence. It stops early if the file `pid` is removed with the test's folder.
     let define_chain = "f() { test $1 -gt 0 && test -e pid && echo >> forks && f $(($1 - 1)) & }";
     let start_chains = format!("f {FORKS_PER_CHAIN}; ").repeat(CHAINS);
     place.write("chains", &format!("{define_chain}; {start_chains}sleep 60"));

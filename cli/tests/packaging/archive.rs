@@ -1,6 +1,6 @@
 //! Runs the static binary from a release archive as PID 1 in an otherwise empty root directory.
 //!
-//! The gate builds no archive. The release workflow runs these tests, and so can you:
+//! `.ci/run` builds no archive. The release workflow runs these tests, and so can you:
 //! `RELEASE_ARCHIVE="$(packaging/build)" cargo test --test packaging -- --ignored archive::`
 
 use std::net::UdpSocket;
@@ -71,7 +71,7 @@ fn archive_runs_an_election_a_crontab_and_shards() {
         }
 
         let mut unshare = root.logged(as_pid_1(&root, &format!("--embedded locks.db --timing fast {line}")));
-        // The log line that announces a job quotes the job's command.
+        // Skip the log line "job defined", which contains the job's command and so could also match `output`.
         let is_from_a_run = |logged: &&String| logged.contains(output) && !logged.contains("job defined");
         wait_until("the runs", || root.lines("output").iter().filter(is_from_a_run).count() >= runs);
 
@@ -80,7 +80,8 @@ fn archive_runs_an_election_a_crontab_and_shards() {
         let pids = status.lines().find(|field| field.starts_with("NSpid:")).unwrap();
         assert!(pids.ends_with("\t1"), "the program is not PID 1 of its namespace: {pids}");
 
-        // The exit status is 143 if SIGTERM has killed the command, or has stopped the program while it was waiting.
+        // The exit status is 143 if SIGTERM has killed the command, or has stopped `dynamo-elector` while no command
+        // was running.
         kill_process(program, Signal::TERM).unwrap();
         assert_matches!(unshare.code(), 0 | 143);
     }

@@ -20,7 +20,7 @@ use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The limit of each wait. A step takes seconds on an idle host, but several machines share the host's processors.
+/// The timeout of each wait. A wait takes seconds on an idle host, but concurrent tests share the host's processors.
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
 
 fn repository() -> PathBuf {

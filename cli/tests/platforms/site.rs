@@ -1,5 +1,5 @@
-//! The two services that the replicas of a deployment can reach: a table that enforces the policies of the templates'
-//! role, and a journal to which the replicas report their work.
+//! The two services that the test offers to deployed replicas: a table that enforces the replicas' IAM policies, and a
+//! *journal*, which is a TCP server to which the replicas report their work.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,10 +17,10 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::wait_until;
 
-/// The name of the election in the templates.
+/// The name of the election in the deployment templates of `packaging/`.
 pub(crate) const NAME: &str = "nightly-billing";
 
-/// The address of the table and the journal in each network namespace.
+/// The address at which the test serves the table and receives the replicas' reports, in each network namespace.
 const SITE_ADDRESS: &str = "10.99.0.1";
 
 /// Identifies the replica that has opened a connection. Replicas in different networks can have the same address.
@@ -30,8 +30,8 @@ pub(crate) struct Origin {
     address: IpAddr,
 }
 
-/// A line that `app/journal` has sent. The replica was allowed to work at some moment between `before` and `after`,
-/// which are values of [`uptime`].
+/// A line that a replica has sent to the test with the shell helpers in `app/journal`. The replica was allowed to work
+/// at some moment between `before` and `after`, which are values of [`uptime`].
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
     /// The unit of work: `leader`, or the name of a shard or a job.
@@ -64,7 +64,7 @@ pub(crate) enum Partition {
 
 pub(crate) struct Site {
     pub(crate) aws: Aws,
-    /// The number of networks in which the site listens.
+    /// The number of network namespaces for which [`Site::listen_in`] was called.
     networks: AtomicUsize,
     shared: Arc<Mutex<Shared>>,
 }
@@ -88,8 +88,8 @@ impl Site {
         Self { aws, networks: AtomicUsize::new(0), shared: Arc::default() }
     }
 
-    /// Serves the table and the journal in a network namespace. Returns the environment variables with which a replica
-    /// in that namespace finds them.
+    /// Serves the table and receives the replicas' reports in a network namespace. Returns the environment variables
+    /// with which a replica in that namespace finds both services.
     pub(crate) fn listen_in(&self, namespace: &Path) -> Vec<(&'static str, String)> {
         let namespace = std::fs::File::open(namespace).unwrap();
         // A socket stays in the network namespace of the thread that has created it.
@@ -146,7 +146,7 @@ impl Site {
         self.shared.lock().unwrap().partition = partition;
     }
 
-    /// The reports for each unit of work, in the order of time.
+    /// The reports since `time`, grouped by election, shard or job, and sorted by time.
     pub(crate) fn reports_since(&self, time: Duration) -> BTreeMap<String, Vec<Report>> {
         let mut by_work = BTreeMap::<_, Vec<_>>::new();
         for report in self.shared.lock().unwrap().reports.iter().filter(|report| report.before >= time) {
@@ -195,7 +195,8 @@ impl Site {
         self.wait_for_report(what, |_| true)
     }
 
-    /// The longest gap between two terms of any unit of work. Only terms that have begun since `time` count.
+    /// The longest gap between two consecutive terms of one election, shard or job. Ignores gaps that ended before
+    /// `time`.
     pub(crate) fn longest_gap_since(&self, time: Duration) -> Duration {
         let mut longest = Duration::ZERO;
         for reports in self.reports_since(Duration::ZERO).values() {
@@ -208,7 +209,8 @@ impl Site {
         longest
     }
 
-    /// Checks that no two terms of a unit of work have overlapped, and that the role has allowed each request.
+    /// Checks that no two terms of one election, shard or job have overlapped, and that the IAM policies have allowed
+    /// each request.
     #[track_caller]
     pub(crate) fn assert_no_overlap_or_denial(&self) {
         let by_work = self.reports_since(Duration::ZERO);

@@ -27,7 +27,7 @@ fn install(machine: &Machine, file: &str) {
     machine.run(&format!("cd /repository\n{script}"));
 }
 
-/// Gives all services of the machine the addresses of the table and the journal.
+/// Tells all systemd services of the machine where the test serves the table and receives their reports of work.
 fn connect(machine: &Machine, site: &Site) {
     let variables = site.listen_in(&machine.network());
     let assignments: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();

@@ -1,4 +1,5 @@
-//! Runs the real program on files of the embedded engine: each query, each change, and their exit codes.
+//! Tests the commands of the real binary that read or change a table, and their exit statuses. The tables are local
+//! files of the embedded engine.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 

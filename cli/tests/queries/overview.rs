@@ -1,4 +1,4 @@
-//! The names that the views give to elections, locks and processes, and the cost of their scans.
+//! How commands and web pages name elections, locks and processes, and what their table scans cost.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
 use dynamo_elector_rig::cli::aws::Aws;
@@ -45,7 +45,7 @@ fn several_troubles_have_one_headline() {
     assert_eq!(text_between(&page, "<h1>", "</h1>"), "1 election, 1 crontab and 1 shard group need attention");
 }
 
-/// Each view shows a process as `ID (OWNER)`.
+/// Commands and web pages show a process as `ID (OWNER)`: its `--id`, and then its owner name.
 #[test]
 fn process_is_shown_under_its_id() {
     let aws = Aws::start();

@@ -68,7 +68,8 @@ fn crashed_leader_is_noticed_by_verify_or_after_a_lease() {
     // The last heartbeat is recent, so a plain query still shows the leader.
     table.run("status billing").ok();
 
-    // `--verify` waits for a heartbeat until the lease is over. From then on, plain queries agree.
+    // `--verify` waits for a heartbeat until the lease has expired. From then on, queries without `--verify` also
+    // report the expiry.
     assert_eq!(table.run("status billing --verify --json").ends_with(exit::NO).json()["state"], "expired");
     assert_eq!(table.run("status billing --json").ends_with(exit::NO).json()["state"], "expired");
     table.run("is-leader billing --owner web-1").ends_with(exit::NO);

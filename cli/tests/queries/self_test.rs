@@ -16,7 +16,7 @@ const STEPS: [&str; 8] = ["permissions", "responses", "claims", "heartbeat", "ta
 /// The checks whose results depend on the machine and its load.
 const MACHINE_CHECKS: [&str; 4] = ["clock", "cpu", "latency", "writes"];
 
-/// Each check that is not `ok`, as a JSON text. The checks of the machine are left out.
+/// Each check in `doctor`'s report that is not `ok`, as a JSON text. [`MACHINE_CHECKS`] are left out.
 #[track_caller]
 fn failed_checks(report: &Done) -> Vec<String> {
     let is_of_machine = |check: &Value| MACHINE_CHECKS.contains(&check["check"].as_str().unwrap());
@@ -169,7 +169,7 @@ fn assert_each_missing_grant_is_named(role: &str, policies: &str) {
         };
         assert_ne!(report.code, 0, "{report:?}");
         assert_contains(failed_checks(&report).join("\n"), &finding);
-        // A denial must not end `doctor` before its checks of the machine.
+        // Although IAM has denied a request, `doctor` must go on to its checks of the local machine, such as `pidfd`.
         assert_checked(&report, "pidfd");
     }
 }

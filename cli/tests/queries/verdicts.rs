@@ -1,4 +1,5 @@
-//! No view calls a holder alive without evidence, and no query succeeds if it finds nothing.
+//! No command or web page shows a holder as alive without evidence of a recent heartbeat, and no query succeeds if it
+//! finds no record.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -152,7 +153,7 @@ fn no_query_is_content_with_a_typo() {
 
 #[tokio::test]
 async fn history_invents_no_time_without_a_leader_where_a_term_is_missing() {
-    // The record has the third term and the history has the first, so the second term is missing.
+    // The election's record describes term 3, and the stored history has only term 1, so term 2 is missing.
     let table = Place::with_table();
     run_terms(&table, 3);
     put_past_terms(&table, &["1 2026-01-01T00:00:00.000Z 2026-01-01T00:00:05.000Z shut_down web-1"]).await;

@@ -1,4 +1,4 @@
-//! Both builds as members of one group of shards, with `run --shards`.
+//! The current build and the last release as members of one group of shards, with `run --shards`.
 
 use dynamo_elector_rig::checks::{assert_in_range, case};
 use dynamo_elector_rig::cli::{Place, descendants, outlive, wait_until};
@@ -89,14 +89,15 @@ fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     };
     let has_worked = |shard: usize| !fleet.current.lines(&journal_of(shard)).is_empty();
 
-    // Both shards fail on the current build, so the member that runs the last release takes more than its share.
+    // The member that runs the current build fails on every shard, so the member that runs the last release takes both
+    // shards.
     let _broken = start(Build::Current, "broken", 2, "echo >> failures; exit 1");
     wait_until("a failure", || !fleet.current.lines("failures").is_empty());
     let mut healthy = start(Build::Released, "healthy", 2, CONSUMER);
     wait_until("the released member's own share", || has_worked(0) || has_worked(1));
     wait_until("the failing shard", || has_worked(0) && has_worked(1));
 
-    // The count can change once all shards are paused. A member with the old count then exits with an error.
+    // The shard count can change once all shards are paused. A member with the old count then exits with an error.
     fleet.current.run("shards e pause 0 1").ok();
     wait_until("the pause", || fleet.current.run("shards e count 3").code == 0);
     assert_ne!(healthy.code(), 0);
@@ -111,8 +112,9 @@ fn released_member_takes_failing_shards_and_follows_changed_checkpoints() {
     assert!(!first_line.ends_with(" next 1"), "shard 0 has lost its checkpoint: {first_line}");
 }
 
-/// The test kills each member that runs shard 0. Both builds must identify that shard as the cause of the crashes,
-/// whichever build has recorded them. The other shards must continue without an overlap.
+/// The test kills each member that runs shard 0. The current build and the last release must both identify that shard
+/// as the cause of the crashes, whichever build has recorded them. The other shards must keep running, and never on two
+/// members at once.
 #[test]
 fn two_builds_find_a_shard_that_kills() {
     const BUILDS: [Build; 3] = [Build::Current, Build::Released, Build::Current];

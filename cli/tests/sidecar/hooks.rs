@@ -28,7 +28,8 @@ fn files_and_hooks_show_the_end_before_another_process_leads() {
     assert_eq!(place.lines("log"), ["elected 1", "lost 1", "elected 2"]);
 }
 
-/// Clients may rely on the last response that they got before the hook failed.
+/// A response of `/leader` lets a client act for `valid_for_ms`. The next leader must not start within that time, even
+/// if the `--on-elected` hook fails.
 #[test]
 fn clients_have_time_to_stop_after_a_failed_hook() {
     let place = Place::new();

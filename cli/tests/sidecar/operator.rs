@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::support::assert_status;
 
-/// Sends a request that the process must accept. Waits until the request has ended, and returns its report.
+/// Posts an operator's request, which `replica` must accept. Polls the URL in the `Location` header until the operation
+/// has ended, and returns the last response's JSON.
 #[track_caller]
 fn operate(replica: &Serving, request: &str) -> Value {
     let accepted = replica.server.post(&format!("/v1/operator/{request}"));

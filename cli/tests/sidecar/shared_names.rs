@@ -1,4 +1,5 @@
-//! A lock's record keeps the keys of `lock --once`, even if elections, other holders or operators use the same name.
+//! `lock --once KEY` stores `KEY` in the lock's record, so that the command does not run again for that key. The stored
+//! keys must survive when elections, other holders or operators use the lock's name.
 
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::checks::case;
@@ -49,8 +50,8 @@ fn use_name(place: &Place, usage: Use) {
     }
 }
 
-/// The first round has the record that the release c69a586 has written, with the key `v41`. The second round has the
-/// record as this build writes it.
+/// The table starts with a record in which the released build c69a586 has marked `--once v41` as done. The first round
+/// rewrites that record, so the second round tests the record as the current build writes it.
 #[test]
 fn keys_of_once_outlast_terms_locks_and_operators() {
     for usage in [

@@ -77,7 +77,7 @@ impl Outcome {
         }
     }
 
-    /// The words for the outcome on the pages and in `top`.
+    /// How the web pages and `dynamo-elector top` label this outcome.
     fn label(self) -> &'static str {
         match self {
             Self::Done => "Done: ",
@@ -165,8 +165,8 @@ fn each_request_has_the_same_outcome_on_every_surface() {
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-/// The processes of one case. Each check sends the request through one surface. If the surface does not show the
-/// expected outcome and message, the check returns what the surface has shown.
+/// The processes of one case. Each `check_*` method sends the operator's request through one interface, such as the
+/// HTTP API. If that interface does not show the expected outcome and message, the method returns what was shown.
 struct Trial {
     case: Case,
     holder: Option<Running>,
@@ -183,7 +183,8 @@ impl Trial {
 
         let line = match case.situation {
             Situation::Standby | Situation::Alone => "run e -- sh work",
-            // This case uses `serve`, because `serve` has no guard that would release the lease after the kill.
+            // The test kills this leader, and the lease must stay unreleased. With `run` instead of `serve`, a
+            // surviving guard process would release the lease.
             Situation::DeadLeader => "serve e --listen unix:leader --on-elected echo>>started",
             Situation::PlainLock => "lock e -- sh work",
             Situation::LongDrain => "run e --stop-timeout 10m -- sh stubborn",
@@ -201,8 +202,8 @@ impl Trial {
         Self { case, holder: Some(holder), _standby: standby, place }
     }
 
-    /// Each check calls this only when its surface is ready, because the pages and `top` offer no handoff once the
-    /// lease has expired.
+    /// Call this immediately before sending the operator's request, because the web pages and `top` offer no handoff
+    /// once the dead leader's lease has expired.
     fn kill_leader_if_case_needs_it(&mut self) {
         if self.case.situation == Situation::DeadLeader {
             self.holder = None;
@@ -278,7 +279,8 @@ impl Trial {
         self.wait_for_outcome(self.case.outcome.label(), || screen.text())
     }
 
-    /// Waits until a surface shows the outcome and the message. Otherwise returns what the surface showed last.
+    /// Waits until `read_surface` returns a text with `outcome` and the case's message. After a timeout, returns the
+    /// last text as the error.
     fn wait_for_outcome(&self, outcome: &str, mut read_surface: impl FnMut() -> String) -> Result<(), String> {
         let began = Instant::now();
         loop {

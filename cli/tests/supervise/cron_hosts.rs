@@ -9,7 +9,8 @@ use crate::support::{command_line, parse_pid, through_shell};
 
 const CRON: &str = "cron --name e crontab";
 
-/// Scripts use `pgrep -f "$0"` to find out whether they are already running. That search must not find a guard.
+/// Scripts use `pgrep -f "$0"` to find out whether they are already running. That search must not find the script's
+/// parent, which is a guard process of `dynamo-elector`.
 #[test]
 fn only_the_command_has_the_command_in_its_arguments() {
     let (place, cron) = start_cron("@every 1s exec sh backup-script 'two words' ''", &[]);
@@ -70,7 +71,7 @@ fn newer_zone_data_wins_and_a_missing_zone_falls_back() {
 fn no_spare_starts_under_a_tight_limit_on_processes() {
     const JOBS: usize = 8;
     let place = Place::new();
-    // A run logs 1 if its guard was started as a spare, and otherwise 0.
+    // A job logs 1 if `cron` started the job's parent process in advance, before the job was due. Otherwise it logs 0.
     let line = |job| format!("@every 1s echo $(grep -c 'is_parked.:true' /proc/$PPID/cmdline) >> log # {job}\n");
     place.write("crontab", &(0..JOBS).map(line).collect::<String>());
 

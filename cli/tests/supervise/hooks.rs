@@ -119,8 +119,8 @@ fn guard_tells_of_a_file_that_it_cannot_remove() {
     place.wait_for_line("output", "folder/leader, although the term is over");
 }
 
-/// The supervisor and its guard are both suspended until the lease has expired. The elector then drops the term without
-/// waiting for the guard, so the supervisor must remove the files itself.
+/// The supervisor and its guard process are both suspended until the lease has expired. The supervisor then ends the
+/// term without waiting for the guard, so it must remove the token file and the leader file itself.
 #[test]
 fn files_of_dropped_term_are_removed() {
     let place = Place::new();
@@ -137,7 +137,8 @@ fn files_of_dropped_term_are_removed() {
     leader.signal(Signal::CONT);
     wait_until("the removal of the files", || term_files(&place) == NO_FILES);
 
-    // If the supervisor has not killed the guard yet, the guard cleans up the command.
+    // Resume the guard process, so that it kills the command. This fails if the supervisor has already killed the
+    // guard.
     _ = kill_process(guard, Signal::CONT);
 }
 
@@ -206,7 +207,7 @@ fn files_of_another_process_are_kept() {
         wait_until("the next term", || place.lines("terms").len() > earlier_terms);
     }
 
-    // The former leader notices the end of its term at its next heartbeat, and then exits.
+    // The former leader notices the end of its term at its next heartbeat. The test stops that process only afterwards.
     std::thread::sleep(Duration::from_secs(1));
     first.signal(Signal::TERM);
     assert_eq!(first.code(), exit::BY_SIGTERM);
@@ -246,7 +247,7 @@ fn hooks_and_checks_are_dead_before_next_term() {
     let latest_term = || place.effects().last().map_or(0, |effect| effect.token);
     let hook = ["--on-elected", WORKER, "--hook-timeout", "1s", "--restart-limit", "100/1s"];
     let _with_hook = place.supervise(&hook, "touch started");
-    // On a busy machine, the first hooks may be killed before their daemons have acted.
+    // On a busy machine, the first hooks may be killed before their daemons have written to the file `journal`.
     let first_daemon = wait_for("a daemon", || place.effects().into_iter().find(|effect| effect.who == "daemon"));
 
     let check = ["--check", WORKER, "--check-every", "100ms", "--check-timeout", "500ms", "--check-failures", "2"];
@@ -315,7 +316,7 @@ fn unhealthy_command_counts_as_failed() {
     assert_eq!(program.code(), exit::BY_SIGTERM);
 }
 
-/// The files must be gone when the command is asked to stop, because the stop may take long.
+/// The token file and the leader file must be gone when the command is asked to stop, because the stop may take long.
 #[test]
 fn files_are_gone_when_unhealthy_command_must_stop() {
     let place = Place::new();
@@ -347,7 +348,7 @@ fn closed_stderr_changes_no_decision() {
 }
 
 /// The failing health check becomes due after the command has exited, while the supervisor still holds the lease
-/// because of `--settle`. That check must not count.
+/// because of `--settle`. That check must not make `run` fail.
 #[test]
 fn ended_command_is_not_unhealthy() {
     let place = Place::new();
@@ -375,7 +376,8 @@ fn command_dies_with_its_guard_while_a_check_runs() {
     place.wait_for_term(1);
     wait_until("the check", || children(leader.pid()).len() == 2);
 
-    // After the first guard is killed, the second guard may exit before the test signals it.
+    // The two children are the guard processes of the command and of the health check. Once one is killed, the other
+    // may exit before the test signals it.
     signal_survivors(&children(leader.pid()), Signal::KILL);
 
     place.wait_for_term(2);

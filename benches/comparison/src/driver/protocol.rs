@@ -61,26 +61,26 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-// These imports go through `super`, because the driver of dynamodb-lease includes this file and cannot depend on the
-// test rig.
+// These imports go through `super`, because the benchmark program for the crate `dynamodb-lease` also includes this
+// file, and that program cannot depend on `dynamo_elector_rig`.
 use super::{Settings, now};
 
-/// How many acquisitions of `hold` run concurrently.
+/// How many locks the command `hold PREFIX N` acquires concurrently.
 const CONCURRENT_ACQUISITIONS: usize = 16;
-/// A check that is late by more than this time is reported as a pause.
+/// If the periodic check of a held lock is late by more than this time, the process prints a `check` event.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Ends the driver with an error message.
+/// Prints an error message, and exits the process.
 pub(crate) fn fail(message: &str) -> ! {
     eprintln!("driver: {message}");
     std::process::exit(2)
 }
 
-/// What the driver reports about its client when it is ready.
+/// The description of the lock client under test, which the process prints in its `ready` event.
 pub(crate) struct ClientInfo<'a> {
     pub(crate) name: &'a str,
     pub(crate) version: &'a str,
-    /// Optional features: `keep`, `notifies`.
+    /// Has `keep` if a release can keep the lock's record, and `notifies` if the client reports a lost lock by itself.
     pub(crate) offers: &'a [&'a str],
     pub(crate) promise: Option<Promise>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Promise {
     pub(crate) guard: Duration,
 }
 
-/// A lock client, as a driver uses it.
+/// The operations that the benchmark needs from each lock client under test.
 pub(crate) trait Client: Sized + Send + Sync + 'static {
     type Held: Held;
 
@@ -114,7 +114,7 @@ pub(crate) trait Client: Sized + Send + Sync + 'static {
     fn try_acquire(&self, key: &str) -> impl Future<Output = Result<Option<Self::Held>, String>> + Send;
 }
 
-/// Completes when the client reports a loss.
+/// Completes when the client reports that it has lost the lock.
 pub(crate) type Loss = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A lock or a leadership that was acquired.
@@ -122,12 +122,12 @@ pub(crate) trait Held: Send + Sync + 'static {
     /// Whether the client says that it still holds the lock.
     fn holds(&self) -> bool;
 
-    /// The time to the end of the validity, if the client reports that time.
+    /// How much longer the client considers the lock valid, if the client reports that time.
     fn remaining(&self) -> Option<Duration> {
         None
     }
 
-    /// The client's notification of a loss. `None` if the client does not report losses by itself.
+    /// A future that completes when the client has lost this lock. `None` if the client offers no such notification.
     fn loss(&self) -> Option<Loss>;
 
     /// Releases the lock. With `keep`, the client must keep the record.
@@ -136,8 +136,8 @@ pub(crate) trait Held: Send + Sync + 'static {
 
 fn print(event: &Value) {
     let mut out = std::io::stdout().lock();
-    // The write fails if the harness has exited. The error is ignored, because standard input is then closed too, which
-    // ends the driver.
+    // The write fails if the parent process has exited. The error is ignored, because standard input is then closed
+    // too, which ends this process.
     let _ = writeln!(out, "{event}").and_then(|()| out.flush());
 }
 
@@ -197,7 +197,7 @@ impl Work {
     }
 }
 
-/// Keeps an acquired lock for the time `hold`, releases the lock, and reports the turn.
+/// Keeps an acquired lock for the time `hold`, releases the lock, and prints from when to when `worker` held it.
 async fn take_turn(held: impl Held, hold: Duration, worker: usize) -> Result<(), String> {
     let from = now();
     tokio::time::sleep(hold).await;
@@ -209,20 +209,20 @@ async fn take_turn(held: impl Held, hold: Duration, worker: usize) -> Result<(),
     Ok(())
 }
 
-/// An acquired lock, and what the driver has observed of that lock.
+/// An acquired lock, and what the client last reported about that lock.
 struct Entry<H> {
     held: H,
     /// The time of the acquisition, which distinguishes this entry from a later entry for the same key.
     acquired_at: u64,
     held_at_last_check: bool,
-    /// The end of the validity at the last check that found the lock held.
+    /// When the lock expires, as the client reported at the last check that found the lock held.
     valid_until: Option<u64>,
     loss_reported: bool,
 }
 
 impl<H: Held> Entry<H> {
-    /// Asks the client whether it still holds the lock. Reports the check if the answer is new, or if the `pause` since
-    /// the last check was much longer than the `interval`.
+    /// Asks the client whether it still holds the lock. Prints a `check` event if the answer has changed, or if
+    /// `pause`, the nanoseconds since the last check, is much longer than `interval`.
     fn check(&mut self, key: &str, pause: u64, interval: Duration) {
         let at = now();
         let holds = self.held.holds();
@@ -236,7 +236,7 @@ impl<H: Held> Entry<H> {
         }
         self.held_at_last_check = holds;
 
-        // A check reports the loss only for a client that does not report losses by itself.
+        // If the client has its own notification of a lost lock, only that notification causes the `lost` event.
         if !holds && !self.loss_reported && self.held.loss().is_none() {
             self.report_loss_once(key, at);
         }
@@ -325,7 +325,8 @@ impl<C: Client> Driver<C> {
         Ok(())
     }
 
-    /// Stores an acquired lock and reports the acquisition. Forwards the client's notification of a loss, if any.
+    /// Stores an acquired lock, and prints the event `acquired`. Prints `lost` if the client later sends a notification
+    /// that it has lost the lock.
     fn track(self: &Arc<Self>, key: &str, received: u64, held: C::Held) {
         let acquired_at = now();
         let loss = held.loss();
@@ -451,7 +452,7 @@ impl<C: Client> Driver<C> {
             }
         }
 
-        // The drop of a lock runs the client's code, which must not run under the driver's mutex.
+        // Dropping a lock runs the client's code, which must not run while `self.entries` is locked.
         let lost_entries: Vec<_> = lost_keys.iter().map(|key| entries.remove(key)).collect();
         drop(entries);
         drop(lost_entries);

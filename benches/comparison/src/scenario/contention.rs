@@ -18,7 +18,8 @@ const HOLD_MS: u64 = 50;
 const ROUNDS: Amount = Amount { quick: 1, full: 10 };
 const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A loop ends when its workers have had this many turns on average, or after `MAX_LOOP_SECONDS`.
+/// A measurement with repeated acquisitions ends when the workers have held the lock this many times on average, or
+/// after `MAX_LOOP_SECONDS`.
 const TURNS_PER_WORKER: Amount = Amount { quick: 2, full: 100 };
 const MAX_LOOP_SECONDS: Amount = Amount { quick: 60, full: 900 };
 
@@ -69,7 +70,7 @@ pub(crate) struct Loop {
     pub(crate) clients: usize,
     /// The workers of all clients together.
     pub(crate) workers: usize,
-    /// How many turns each worker had.
+    /// How many times each worker held the lock.
     pub(crate) turns: Summary,
     pub(crate) in_use_percent: f64,
     pub(crate) microdollars_per_turn: f64,
@@ -107,7 +108,7 @@ async fn once(plan: &Plan, kind: &Kind, workers: Workers) -> anyhow::Result<Once
     let mut total_in_use = 0.0;
     for round in 0..plan.count(ROUNDS) {
         let start = now();
-        // Each process has one client, and each worker has one turn.
+        // Each process has one client, and each worker takes the lock once.
         let command = format!("work once-{round} 1 {per_client} {HOLD_MS} 1");
         let work = peers.iter().map(|peer| async {
             let mark = peer.send(&command)?;
@@ -140,7 +141,8 @@ async fn in_a_loop(plan: &Plan, kind: &Kind, workers: Workers) -> anyhow::Result
     let network = plan.network().await?;
     let peer = Peer::start(kind, &network, LeaseSettings::DEFAULT.rarely_checked()).await?;
 
-    // Each worker's limit is the total number of turns, so that no worker stops before the measurement ends.
+    // Each worker may take the lock as often as all workers together must, so that no worker stops before the
+    // measurement ends.
     let total_turns = workers.total() * plan.count(TURNS_PER_WORKER);
     let mark = peer.send(&format!("work loop {clients} {per_client} {HOLD_MS} {total_turns}"))?;
     let turns = peer.collect(mark, total_turns, plan.duration(MAX_LOOP_SECONDS), Event::as_turn).await?;

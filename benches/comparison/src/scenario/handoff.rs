@@ -13,13 +13,13 @@ const HANDOFFS: Amount = Amount { quick: 3, full: 30 };
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
-    /// Milliseconds from when the release was applied until the next holder was informed.
+    /// Milliseconds from when the store applied the release until the next holder's `acquire` returned.
     pub(crate) gaps_ms: Vec<f64>,
     pub(crate) gap_ms: Summary,
     /// The same gaps, as multiples of the measured round-trip time.
     pub(crate) round_trips: Summary,
-    /// Milliseconds from the request to release until the release was applied. During this time, an elector
-    /// announces the handoff.
+    /// Milliseconds from when the holder was told to release until the store applied the release. If the holder is an
+    /// `Elector`, it announces the handoff to its followers during this time.
     pub(crate) notice_ms: Summary,
 }
 

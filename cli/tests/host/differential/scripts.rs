@@ -1,4 +1,5 @@
-//! The tables of scripts. The comparison covers a script's output, and the files whose names end with `.out`.
+//! Scripts that the tests run with and without `dynamo-elector lock`. The tests compare the output of the two runs, and
+//! the files whose names end with `.out`.
 
 use dynamo_elector_rig::cli::Caller::{self, Prompt, ScriptAtTerminal, ScriptWithoutTerminal};
 
@@ -28,7 +29,7 @@ pub(super) struct Script {
     pub(super) guards: &'static [&'static str],
 }
 
-/// A script that consists of the calling shell's line alone.
+/// A script that consists only of the command line `call`, and needs no file `job`.
 const fn call(call: &'static str, shows: &'static str) -> Script {
     let callers = &[ScriptWithoutTerminal, ScriptAtTerminal, Prompt];
     Script { call, job: "", shows, reference: "env", keys: "", callers, options: "", guards: &[""] }
@@ -64,7 +65,8 @@ impl Script {
         Self { guards: &["", "--portable-guard"], ..self }
     }
 
-    /// `call` opens a terminal of its own, so one kind of caller is enough.
+    /// Sets a command line that opens and closes a terminal of its own. The calling shell's terminal is then
+    /// irrelevant, so the script runs only from a shell without a terminal.
     const fn losing_terminal(self, call: &'static str) -> Self {
         self.called(call).only(&[ScriptWithoutTerminal]).with_both_guards()
     }
@@ -86,15 +88,15 @@ try:
 except KeyboardInterrupt:
     time.sleep(3)
     print('saved')";
-/// Runs the job under `timeout`, which creates a process group of its own. The file `pid` has the wrapper's process id.
-/// When the job has ended, the calling shell appends `.` to `work.out`.
+/// Runs the job under `timeout`, which creates a process group of its own. The file `pid` has the process id of the
+/// program that replaces `WRAP`. When the job has ended, the calling shell appends `.` to `work.out`.
 const UNDER_TIMEOUT: &str =
     r#"sh -c 'echo $$ > pid; exec "$@"' sh WRAP timeout 60 bash job; flock lockfile echo . >> work.out"#;
-/// Leaves a daemon that removes its lock file after SIGTERM, as `git gc` does.
+/// Leaves a daemon that cleans up on SIGTERM, as `git gc` does. Its cleanup is to write `tidy` to `gc.out`.
 const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPID > pid; while :; do sleep 0.1; done) &
     until test -s pid; do sleep 0.1; done";
-/// Runs the job from a prompt in a terminal of its own, and closes that terminal. All processes inherit the lock of
-/// `flock`, so the comparison waits for their end.
+/// Runs the job from a prompt in a terminal of its own, and closes that terminal. All processes inherit the lock on
+/// `lockfile`, so the test can wait for their end by taking that lock.
 const CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec bash --norc +o history -ic '
     echo \$PPID > terminal; WRAP bash job; true'" /dev/null &> /dev/null &
     until test -e ready; do sleep 0.1; done; kill -KILL $(cat terminal)"#;
@@ -105,9 +107,9 @@ const SIGNALS_THEN_CLOSES_TERMINAL: &str = r#"flock lockfile script -qfc "exec b
 const IGNORES_SIGHUP: &str = "trap '' HUP; trap 'kill $!; echo stopped > work.out; exit' TERM
     sleep 0.3; sleep 3 & echo > ready; wait; echo survived > work.out";
 
-/// The scripts that must behave under `lock` exactly as under their reference.
+/// The scripts that must behave under `lock` exactly as under the program in [`Script::reference`].
 pub(super) const SAME: &[Script] = &[
-    // Status and streams.
+    // Exit status, stdin, stdout and stderr.
     job("echo out; echo error >&2; exit 3", "next 3").called("WRAP bash job 2> error.out"),
     job("exit 255", "next 255"),
     job("exit 130", "next 130"),
@@ -167,7 +169,7 @@ pub(super) const SAME: &[Script] = &[
     job("trap 'echo tidy > tidy.out; exit 1' TERM; sh -c 'echo > ready; exec sleep 20' & wait", "tidy")
         .called(STOPS_GROUP)
         .only(&[ScriptWithoutTerminal]),
-    // The terminal.
+    // Terminal settings, typed input, and keys such as Ctrl-C.
     job("stty -a; test -t 1", "rows 24").only(AT_TERMINAL),
     job("stty -echo; echo > ready; read -r word < /dev/tty; echo got $word", "got secret").typing("secret\n"),
     job("echo > ready; wc -l", "1\n").typing("line\n\x04"),
@@ -190,12 +192,12 @@ pub(super) const SAME: &[Script] = &[
     job(WAITS_FOR_KEYS, "survived").called("trap '' INT; WRAP bash job").typing(CTRL_C),
 ];
 
-/// A script that behaves differently under `lock`, in a way that the manual lists.
+/// A script whose behaviour `lock` changes, in a way that `docs/locks.md` lists under "What differs under a lock".
 pub(super) struct Difference {
-    /// The bold words that begin the item in the manual's list.
+    /// The bold words with which this difference's list item in `docs/locks.md` begins.
     pub(super) listed_as: &'static str,
     pub(super) script: Script,
-    /// A text that appears in the output or files under `lock`, and not under the reference.
+    /// A text that appears in the output or files under `lock`, and not under the program in [`Script::reference`].
     pub(super) lock_shows: &'static str,
 }
 

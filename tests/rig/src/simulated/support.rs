@@ -132,7 +132,8 @@ pub fn claims(call: &Call) -> bool {
     let sets_owner = value(call, ":owner").is_some();
     let writes_history = key_of(call).ends_with("#terms");
     let has_end_reason = value(call, ":why").is_some();
-    // A follower checks its write permission with a claim of fencing token 0, whose condition always fails.
+    // A follower checks its write permission with an acquisition that has fencing token 0 and a condition that always
+    // fails.
     let checks_permission = value(call, ":token").is_some_and(|token| token["N"] == "0");
     sets_owner && !writes_history && !has_end_reason && !checks_permission
 }
