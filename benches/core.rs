@@ -26,14 +26,14 @@ fn is_valid(bencher: Bencher) {
     bencher.bench(|| lock.is_valid());
 }
 
-/// A heartbeat that travels from the lock's handle to the keeper's thread, through the SDK, and back.
+/// A heartbeat that travels from the lock's handle to the client's background thread, through the SDK, and back.
 #[divan::bench]
 fn heartbeat_of_another_thread(bencher: Bencher) {
     let (runtime, lock) = held_lock();
     bencher.bench_local(|| runtime.block_on(async { lock.heartbeat().await.unwrap() }));
 }
 
-/// A heartbeat whose caller and keeper share one thread.
+/// A heartbeat whose caller shares one thread with the task that renews the lease.
 #[divan::bench]
 fn heartbeat(bencher: Bencher) {
     let clients = OneThread::new();
@@ -125,8 +125,8 @@ fn validity_is_cheap() -> bool {
 }
 
 /// Prints the time that this crate adds to the SDK's, and returns whether the addition is within its limit. The crate
-/// sends a command to the keeper, runs the protocol, builds the request, interprets the response and moves the
-/// deadline. For a read, the crate also decodes the record.
+/// sends a command to its background task, runs the lease protocol, builds the request, interprets the response and
+/// extends the lease's deadline. For a read, the crate also decodes the record.
 fn overhead_is_small() -> bool {
     const CALLS: u32 = 2_000;
 

@@ -1,8 +1,8 @@
 //! The memory that locks, leaderships and shards need. The tests count allocations, so noise cannot fail them. They are
 //! a separate binary, because the counter replaces the allocator.
 //!
-//! The counter sees only the calling thread. In simulated time the client, its keeper and its SDK client all run on
-//! that thread. The engine's own data is not counted, because SQLite allocates it.
+//! The counter sees only the calling thread. In simulated time the client, its background tasks and its SDK client all
+//! run on that thread. The embedded table's data is not counted, because SQLite allocates it.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
@@ -85,8 +85,8 @@ fn held_lock_uses_bounded_memory() {
     assert_in_range("the bytes per lock", bytes_per_lock, 500..=7_168);
 }
 
-/// The count covers a heartbeat from the keeper's timer to the processed response. The SDK and the embedded engine make
-/// most of the allocations.
+/// Counts the allocations of each heartbeat, from the timer that triggers it to the processed response. The SDK and the
+/// embedded engine make most of them.
 #[test]
 fn heartbeats_do_not_accumulate_memory() {
     const HEARTBEATS: u32 = 100;

@@ -1,4 +1,4 @@
-//! A store that responds with errors: throttling, server errors, denials and conflicts.
+//! A store that responds with errors: throttling, server errors, denied access and transaction conflicts.
 
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{EndReason, ErrorKind};
@@ -57,12 +57,12 @@ async fn leader_with_failing_renewals_stops_at_deadline() {
         assert_eq!(pair.two.fencing_token(), Some(2));
         assert_eq!(pair.one.last_error(), None);
 
-        // The old leader may send one claim, because the lease that it last observed has expired.
+        // The old leader may try once to acquire the lease, because the lease that it last observed has expired.
         let count_with = |placeholder| requests.matching(|call| call.body.contains(placeholder)).len();
         let claims = count_with(":heartbeat");
         assert_in_range("the claims after the recovery", claims, ..=1);
-        // After a denial, the old leader probes its write permission with a claim that can't succeed. Unlike a real
-        // claim, that request has no `:heartbeat` placeholder.
+        // After `AccessDenied`, the old leader probes its write permission with a write whose condition can't hold.
+        // Unlike a real acquisition, that request has no `:heartbeat` placeholder.
         let permission_checks = count_with(":owner") - claims;
         let allowed_checks = if kind == ErrorKind::AccessDenied { 1 } else { 0 };
         assert_in_range("the checks of the permission", permission_checks, ..=allowed_checks);
@@ -70,7 +70,7 @@ async fn leader_with_failing_renewals_stops_at_deadline() {
     }
 }
 
-/// A failure of five seconds only puts the lease at risk, and appears in the status.
+/// While its requests fail for five seconds, the leader keeps its term, but reports `is_at_risk` and the last error.
 #[tokio::test(start_paused = true)]
 async fn temporary_store_failures_do_not_end_leadership() {
     for (fault, kind) in failures() {

@@ -258,7 +258,8 @@ async fn unanswered_writes_are_retried_two_at_a_time() {
     let versions: BTreeSet<String> =
         calls.iter().filter_map(|call| value(call, ":version")).map(|version| version.to_string()).collect();
     println!("no responses for {outage:?}: {} requests, {} writes", calls.len(), versions.len());
-    // Each of the two writes has an attempt every half second, and a few more attempts just before the deadline.
+    // The leader keeps two heartbeats in flight. It resends each every half second, and a few more times just before
+    // the lease's deadline.
     assert_in_range("the requests", calls.len() as u64, 2 * outage.as_secs()..=4 * outage.as_secs() + 8);
     assert_eq!(versions.len(), 2, "the versions of the writes: {versions:?}");
     fleet.close().await;
@@ -338,7 +339,8 @@ async fn silent_outages_cost_no_more_requests_than_errors() {
             assert_in_range("the peak rate in the first 20 s", early_rate, ..=published.first_20_seconds);
             let later_limit = match silence {
                 Silence::Outage => published.afterwards,
-                // The limit for the start of an outage applies, because in both cases a leader still sends heartbeats.
+                // A leader keeps sending heartbeats throughout a brown-out, as it does at the start of a full outage.
+                // So the limit for the first 20 s applies.
                 Silence::BrownOut => published.first_20_seconds,
             };
             assert_in_range("the peak rate after 20 s", later_rate, ..=later_limit);

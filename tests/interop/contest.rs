@@ -19,8 +19,8 @@ const CONTEST_TIME: Duration = Duration::from_secs(60);
 /// A contender holds the lock for this long, and then pauses before its next acquisition.
 const HOLD_MS: u64 = 400;
 const PAUSE_MS: u64 = 50;
-/// The longest tolerated overlap at the end of the peer's term. The peer keeps no safety margin, and some time passes
-/// between its check of the lease and its report that the term has ended.
+/// How long the third-party client may appear to hold the lock together with its successor. That client uses its lease
+/// to the very end, and some time passes between its check of the lease and its report that the term has ended.
 const REPORTING_DELAY: Duration = Duration::from_millis(50);
 /// Each contender must hold the lock at least this often, because otherwise the contest proves too little.
 const MIN_TERMS: usize = 3;
@@ -114,7 +114,8 @@ fn summary(journal: &Journal) -> String {
     )
 }
 
-/// Whether the violation is only the peer's late report of the end of its lock. The peer keeps no safety margin.
+/// Whether the violation only shows that the third-party client reported the end of its term late. That client uses its
+/// lease to the very end.
 fn is_late_report(violation: &Violation<usize>) -> bool {
     let Violation::Overlap(overlap) = violation else { return false };
     overlap.first.holder == PEER && Duration::from_nanos(overlap.length()) <= REPORTING_DELAY

@@ -1,4 +1,5 @@
-//! This crate's clients share a table with another lock client, the *peer*, in fixed scenarios and in a contest.
+//! This crate's clients share a table with another lock client, the *peer*. They run fixed scenarios, and compete for
+//! one lock while processes are killed at random.
 //!
 //! `INTEROP_PEER` chooses the peer: `go` (the default) replays dynamolock's captured requests, `java` is the real Java
 //! client, and any other value is a command that implements `PROTOCOL.md`. `just interop` tests each peer.

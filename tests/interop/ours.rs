@@ -165,8 +165,8 @@ impl OurPeer {
         let _ = lock.release().await;
     }
 
-    /// R6, I4: appends the fencing token to an item of the table `journal`. The table refuses the write if a term with
-    /// a higher fencing token has written before.
+    /// Appends the fencing token to an item of the table `journal`. The table refuses the write if a holder with a
+    /// higher fencing token has written before (R6, I4).
     async fn send_fenced_write(&self, fencing_token: u64) {
         let entry = AttributeValue::N(fencing_token.to_string());
         let append = self

@@ -58,7 +58,7 @@ fn takeover_wait(peer_lease: Duration) -> Duration {
 }
 
 /// This crate's client reads the peer's lock, waits for it, and acquires it after the release. The client keeps the
-/// record's lease format, although its own setting names the other format.
+/// `LeaseFormat` that the peer has written, although the client is configured with a different format.
 #[test]
 fn peer_lock_is_acquired_after_its_release() {
     let world = World::new();
@@ -108,7 +108,7 @@ fn peer_acquires_our_lock_after_release() {
     let lock = world.runtime.block_on(async { locks.acquire("job").data("hello").await }).unwrap();
     let mut peer = world.peer();
 
-    // The check leaves out the field `EXPIRED`, because dynamolock reports every foreign lock as expired.
+    // The test ignores whether the peer calls the lock expired, because dynamolock says so of every foreign lock.
     let record = peer.ask("get job");
     assert!(record.starts_with("record ours 3000 0 "), "{record}");
     assert!(record.ends_with(HELLO_BASE64), "{record}");
@@ -288,8 +288,8 @@ async fn wait_until_leading(elector: &Elector) {
     elected.expect("the elector must lead within one lease").unwrap();
 }
 
-/// The peer waits for the lock of an election whose leader hands off. The peer must ignore the leader's announcement.
-/// The peer's own record must then contain no announcement, which would mislead this crate's followers.
+/// The peer waits for the lock while the leader announces a handoff in the lock's record. The peer must ignore that
+/// announcement, and must not keep it in the record, where it would mislead this crate's followers.
 #[test]
 fn announced_handoff_does_not_affect_peer() {
     let world = World::new();
@@ -333,7 +333,7 @@ fn announced_handoff_does_not_affect_peer() {
     world.runtime.block_on(elector.shutdown());
 }
 
-/// An operator writes instructions into the record. The peer ignores the instructions, and its lock stays intact.
+/// An operator requests a handoff and a pause through the lock's record. The peer ignores both, and keeps its lock.
 #[test]
 fn instructions_do_not_affect_peer() {
     let world = World::new();
@@ -478,7 +478,8 @@ async fn terms_while_peer_waits(locks: &LockClient, peer: &mut Peer) -> Vec<u64>
     fencing_tokens
 }
 
-/// With a fence record, fencing tokens increase whatever the peer does to the lock's record.
+/// `FencingTokens::FenceRecord` counts terms in a separate item, so fencing tokens increase whatever the peer does to
+/// the lock's record.
 #[test]
 fn tokens_increase_across_peers_terms() {
     let world = World::new();
@@ -498,7 +499,7 @@ fn tokens_increase_across_peers_terms() {
     assert_eq!(peer.ask("release job delete"), "released");
     fencing_tokens.push(term_of_new_client(&world, FencingTokens::FenceRecord).unwrap());
 
-    // The peer restores old attributes.
+    // The peer acquires the lock after a wait, and writes back the stale attributes that it read while it waited.
     let locks = world.our_client(FencingTokens::FenceRecord);
     fencing_tokens.extend(world.runtime.block_on(terms_while_peer_waits(&locks, &mut peer)));
     assert_eq!(peer.response(), "acquired");
@@ -508,8 +509,8 @@ fn tokens_increase_across_peers_terms() {
     assert_in_range("the first fencing token", fencing_tokens[0], 1..);
     assert!(fencing_tokens.is_sorted_by(|earlier, later| earlier < later), "{fencing_tokens:?}");
 
-    // Without a fence record, a client that acquires the lock after the peer gets an error instead of a stale fencing
-    // token.
+    // With `FencingTokens::LockRecord`, a client that acquires the lock after the peer gets an error instead of a stale
+    // fencing token.
     assert_eq!(peer.ask(ACQUIRE), "acquired");
     assert_eq!(peer.ask(RELEASE), "released");
     let error = term_of_new_client(&world, FencingTokens::LockRecord).unwrap_err();

@@ -101,8 +101,8 @@ fn run_plans(replicas: usize, plans: &[Plan]) -> Verdict {
     verdict
 }
 
-/// R9, I4: the leader is frozen for two leases. Afterwards its very first check shows that it no longer leads, and its
-/// cancellation token fires within the guard time.
+/// The leader is frozen for two leases. Afterwards its very first validity check shows that it no longer leads, and its
+/// cancellation token fires within `Timing::guard` (R9, I4).
 #[test]
 fn frozen_leader_notices_loss_at_first_check() {
     let lease = Timing::aggressive().lease();

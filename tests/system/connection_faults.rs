@@ -147,9 +147,10 @@ struct Script {
     pending_delays: Vec<Delay>,
     /// The connections that have carried a request. A connection is identified by the time at which it was opened.
     used_connections: BTreeSet<u64>,
-    /// When the fault began, as returned by [`now`]. Older connections count as open, and the others as new.
+    /// When the fault began, as returned by [`now`]. `pending_failures` applies to connections opened before this time,
+    /// and `new_connections_fail` to the others.
     fault_began: u64,
-    /// How many further open connections begin to give errors at their next request.
+    /// How many more of the connections opened before `fault_began` start to return errors at their next request.
     pending_failures: usize,
     /// The open connections that return errors, each identified by the time at which it was opened.
     failing_connections: BTreeSet<u64>,
@@ -345,7 +346,7 @@ async fn outcome_of(cell: Cell) -> Outcome {
     }
 }
 
-/// Runs the cells side by side, and prints the outcome of each.
+/// Runs the test cases concurrently, and prints the outcome of each.
 async fn assert_expected_outcomes(cells: &[Cell]) {
     let runs = futures::stream::iter(cells).map(async |cell| (cell, outcome_of(*cell).await));
     let mut runs = runs.buffer_unordered(24);
@@ -394,8 +395,8 @@ async fn term_goes_on_exactly_if_a_connection_works() {
         }
     }
 
-    // The remaining faults are tested only in some combinations, because the others are near or beyond the limits in
-    // `docs/internals/pacing.md`.
+    // The faults below are tested only in some combinations. In the other combinations the leader may lose its lease
+    // although a connection works, which `docs/internals/pacing.md` lists as a limit.
     cells.push(Cell { open: OpenConnections::OneGivesErrors, new: NewConnections::GiveErrors, traffic: Traffic::None });
     for new in [NewConnections::Work, NewConnections::AreRefused, NewConnections::Hang] {
         cells.push(Cell { open: OpenConnections::OnlyOneGivesChanceErrors, new, traffic: Traffic::None });

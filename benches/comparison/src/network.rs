@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::statistics::{Summary, milliseconds};
 
-/// The operations whose capacity units the engine can report.
+/// The operations whose capacity units the simulated DynamoDB can report.
 const METERED: [&str; 7] = ["GetItem", "PutItem", "UpdateItem", "DeleteItem", "Query", "Scan", "TransactWriteItems"];
 
 /// The prices of `docs/capacity.md`.
@@ -30,7 +30,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Starts a new engine that has these tables.
+    /// Starts a new simulated DynamoDB that has these tables.
     pub(crate) async fn start(round_trip: Duration, tables: &[Table]) -> anyhow::Result<Self> {
         let engine = Embedded::in_memory()?;
         for table in tables {
@@ -107,7 +107,7 @@ impl Cost {
         self.reads + self.writes
     }
 
-    /// The cost of the calls that concern a record. Calls without a key, such as `DescribeTable`, do not count.
+    /// Sums the cost of `calls`, except for calls without an item's key, such as `DescribeTable`.
     pub(crate) fn of<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Self {
         let mut cost = Self::default();
         for call in calls.into_iter().filter(|call| !call.key.is_empty()) {

@@ -21,7 +21,7 @@ pub(crate) use usage::Usage;
 /// The timeout is long because a Java virtual machine starts slowly on a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An event that a driver reports. Times are `CLOCK_MONOTONIC` in nanoseconds.
+/// An event that a lock client's process prints. Times are `CLOCK_MONOTONIC` in nanoseconds.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum Event {
@@ -37,10 +37,10 @@ pub(crate) enum Event {
     Lost {
         at: u64,
         key: String,
-        /// The end of the validity, if the client reports that time.
+        /// Until when the client considered the lock valid, if the client reports that time.
         valid_until: Option<u64>,
     },
-    /// The driver has asked the client whether it still holds the lock.
+    /// The result of a periodic check whether the client still holds the lock.
     Check {
         at: u64,
         key: String,
@@ -52,7 +52,7 @@ pub(crate) enum Event {
         count: usize,
     },
     Turn(Turn),
-    /// A caller has given up without the lock.
+    /// An attempt to acquire a lock has ended without the lock.
     Refused {},
     Error {
         command: Option<String>,
@@ -72,7 +72,7 @@ impl Event {
     }
 }
 
-/// What a driver reports about its client when it starts.
+/// What a lock client's process reports about the client at startup.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Ready {
     name: String,
@@ -82,7 +82,7 @@ pub(crate) struct Ready {
     promise: Option<Promise>,
 }
 
-/// The interval during which a worker held a lock. The driver reports the interval after the release.
+/// The interval during which a worker held a lock. It is reported after the release.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Turn {
     pub(crate) worker: usize,
@@ -103,7 +103,7 @@ pub(crate) struct Promise {
 pub(crate) struct LeaseSettings {
     pub(crate) lease: Duration,
     pub(crate) heartbeat: Duration,
-    /// How often the driver asks its client whether the client still holds the locks.
+    /// How often the client is asked whether it still holds its locks.
     pub(crate) check_interval: Duration,
 }
 
@@ -130,9 +130,9 @@ impl LeaseSettings {
     }
 }
 
-/// A running driver with its client. The process is killed when this value is dropped.
+/// A child process that runs a lock client. The process is killed when this value is dropped.
 pub(crate) struct Peer {
-    /// The port through which only this driver reaches the engine.
+    /// This process's own port to the simulated DynamoDB.
     pub(crate) endpoint: Server,
     /// The name and the version of the client.
     pub(crate) version: String,
@@ -142,12 +142,12 @@ pub(crate) struct Peer {
     events: watch::Receiver<Vec<Event>>,
 }
 
-/// A position in a driver's list of events.
+/// A position in the list of events that a [`Peer`] has printed.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark(usize);
 
 impl Peer {
-    /// Starts a driver, and waits until the driver accepts commands.
+    /// Starts a lock client's process, and waits until the process accepts commands.
     pub(crate) async fn start(kind: &Kind, network: &Network, settings: LeaseSettings) -> anyhow::Result<Self> {
         let endpoint = network.endpoint();
         let LeaseSettings { lease, heartbeat, check_interval } = settings;
@@ -198,7 +198,7 @@ impl Peer {
         Ok(mark)
     }
 
-    /// Waits for the first event after the mark that `select` accepts. Fails if the driver first reports an error.
+    /// Waits for the first event after `mark` that `select` accepts. Fails if the process first reports an error.
     pub(crate) async fn wait_for<T: Send>(
         &self,
         mark: Mark,
@@ -245,18 +245,17 @@ impl Peer {
         Ok(found)
     }
 
-    /// All events after the mark.
     pub(crate) fn events_since(&self, mark: Mark) -> Vec<Event> {
         self.events.borrow()[mark.0..].to_vec()
     }
 
-    /// Acquires `key`. Returns the time at which the client informed the driver.
+    /// Acquires `key`. Returns the time at which the client reported the acquisition.
     pub(crate) async fn acquire(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
         let mark = self.send(&format!("acquire {key}"))?;
         self.wait_for_acquired(mark, key, timeout).await
     }
 
-    /// Waits for an acquisition of `key` after the mark. Returns the time at which the client informed the driver.
+    /// Waits for an acquisition of `key` after `mark`. Returns the time at which the client reported the acquisition.
     pub(crate) async fn wait_for_acquired(&self, mark: Mark, key: &str, timeout: Duration) -> anyhow::Result<u64> {
         let acquired_at = |event: &Event| match event {
             Event::Acquired { at, key: acquired } if acquired == key => Some(*at),
@@ -265,7 +264,7 @@ impl Peer {
         self.wait_for(mark, timeout, acquired_at).await.with_context(|| format!("acquire {key}"))
     }
 
-    /// Releases `key` in the client's default way. Returns the time at which the client informed the driver.
+    /// Releases `key` in the client's default way. Returns the time at which the client reported the release.
     pub(crate) async fn release(&self, key: &str, timeout: Duration) -> anyhow::Result<u64> {
         let mark = self.send(&format!("release {key}"))?;
         self.wait_for_released(mark, key, timeout).await

@@ -27,8 +27,8 @@ const MEMBERS: usize = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The timeout of a wait for the group. It is longer than a group's startup or its recovery from a crash.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The interval at which KCL looks for leases to take. It is also how long a member of dynamo-elector watches all other
-/// members after a start.
+/// The interval at which KCL looks for leases to take. It is also how long a newly started member of dynamo-elector
+/// polls the leases of all other members, instead of only a few.
 const PERIOD: Duration = Duration::from_secs(20);
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// How long to wait for the shards to be balanced after a member joins.
     #[arg(long, default_value_t = 180)]
     join_seconds: u64,
-    /// The driver of KCL.
+    /// The Java program that runs one member with the Kinesis Client Library (KCL).
     #[arg(long, default_value = "benches/comparison/peers/kcl/target/peer.jar")]
     jar: PathBuf,
 }
@@ -80,13 +80,13 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the client's row of the table. Each round measures a crash, and the first round also measures the steady
-/// state and a join.
+/// Returns the client's row of the printed results. Each round measures the recovery from a member's crash. The first
+/// round also measures the steady state, and the rebalancing after a member joins.
 async fn measure(client: Client, options: &Options) -> anyhow::Result<Vec<String>> {
     let mut rounds = options.crashes;
     if client == Client::TunedKcl {
-        // The tuned setting affects only joins, so one round is enough. The round waits a minute, so that the JVMs of
-        // the untuned KCL group start first.
+        // `TunedKcl` differs from `Kcl` only when a member joins, so one round is enough. The round waits a minute, so
+        // that the JVMs of the `Kcl` group start first.
         rounds = 1;
         sleep(MINUTE).await;
     }
@@ -196,7 +196,7 @@ impl<'a> Group<'a> {
         in_time.then(|| seconds(start, now()))
     }
 
-    /// Watches the group for a minute. Returns the table's cells for the writes and the capacity units.
+    /// Counts the group's writes and capacity units for a minute. Returns both as cells of the printed results.
     async fn measure_steady_state(&self) -> Vec<String> {
         let start = now();
         sleep(MINUTE).await;
@@ -215,8 +215,8 @@ impl<'a> Group<'a> {
         self.seconds_until(TIMEOUT, |owners| owners.running() == SHARDS).await.context("no recovery")
     }
 
-    /// Replaces the member that has crashed. Returns the table's cells for the time until the group is balanced, and
-    /// for the overlaps. The time does not include the start of the new member's process.
+    /// Replaces the member that has crashed. Returns two cells of the printed results: the time until the group is
+    /// balanced, without the startup of the new process, and how often two members held the same shard.
     async fn measure_join(&mut self) -> anyhow::Result<Vec<String>> {
         self.owners.send_modify(Owners::restart_counts);
         self.add_member()?;

@@ -53,8 +53,8 @@ macro_rules! table {
     )+};
 }
 
-// Each row is a test. Its columns are the test's name, the number and kind of the replicas, and their story. After the
-// arrow follow the verdict of Prometheus, and the alarms that fire in CloudWatch.
+// Each row is a test. Its columns are the test's name, the number and kind of the replicas, and a scenario from
+// `stories.rs`. After the arrow follow the expected alerts of Prometheus, and the expected alarms of CloudWatch.
 table! {
     election_crash_at_once:     2 Election, processes_crash_at_once                => LEADERS_ARE_GONE,     ["no-leader"];
     election_crash_after_20_s:  2 Election, processes_crash_after_20_s_of_work     => LEADERS_ARE_GONE,     ["no-leader"];
@@ -117,11 +117,11 @@ table! {
 /// The number of tests from the table above that are running now.
 static RUNNING_ROWS: Mutex<usize> = Mutex::new(0);
 static ROW_ENDED: Condvar = Condvar::new();
-/// Limits how many rows run concurrently. Unlike other drills, a row rarely sleeps, so more rows would overload a slow
+/// Limits how many tests of `table!` run concurrently. These tests rarely sleep, so more of them would overload a slow
 /// machine and make replicas lose their leases.
 const MAX_RUNNING_ROWS: usize = 6;
 
-/// The permit that a row holds while it runs.
+/// Each running test of `table!` holds one of [`MAX_RUNNING_ROWS`] permits.
 struct Permit;
 
 impl Permit {
@@ -140,7 +140,8 @@ impl Drop for Permit {
     }
 }
 
-/// Records a healthy service, its story and its recovery, and checks what Prometheus and CloudWatch make of them.
+/// Records the metrics of a service that is healthy, goes through the scenario `story`, and recovers. Checks that
+/// Prometheus alerts as `verdict` says, and that exactly `alarms` fire in CloudWatch.
 fn judge(row: &str, kind: Kind, replicas: usize, story: fn(&mut Service), verdict: Verdict, alarms: &[&str]) {
     let _permit = Permit::acquire();
     let mut service = Service::new(kind);
@@ -149,7 +150,8 @@ fn judge(row: &str, kind: Kind, replicas: usize, story: fn(&mut Service), verdic
     }
     service.work_for(3 * MINUTE);
     let healthy_seconds = 0..service.now();
-    // The rules warn of a lost standby only if the service has had one for ten minutes. A page needs no such history.
+    // `LeaderElectionNoStandby` warns only if the service has had a second replica for ten minutes. The alerts that
+    // page need no such history.
     let further_healthy_time = if matches!(verdict, Pages { .. }) { 2 * MINUTE } else { 8 * MINUTE };
     service.record_for(further_healthy_time);
 
@@ -157,7 +159,7 @@ fn judge(row: &str, kind: Kind, replicas: usize, story: fn(&mut Service), verdic
     story(&mut service);
     let story_seconds = story_start..service.now();
 
-    // A page must end when healthy replicas are back.
+    // An alert that pages must stop firing when healthy replicas are back.
     service.kill_all();
     service.replay(&healthy_seconds, &REPLICAS);
 

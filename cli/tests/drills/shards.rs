@@ -1,4 +1,4 @@
-//! A group of shards stands still, or its members fail.
+//! Follows the runbook for shards that do not run or do not stop, and for members of a shard group that fail.
 
 use crate::operator::{Operator, run};
 use crate::site::{Site, eventually};

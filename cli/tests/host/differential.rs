@@ -66,8 +66,8 @@ impl Observed {
     }
 }
 
-/// Runs a script under its reference wrapper and under `lock`, and describes each comparison that fails. `difference`
-/// is a text that only the run under `lock` must show. Without such a text, both runs must be equal.
+/// Runs a script under `script.reference` (such as `flock`) and under `lock`, and describes each comparison that fails.
+/// `difference` is a text that only the run under `lock` must show. Without such a text, both runs must be equal.
 fn compare(script: &Script, difference: Option<&str>) -> Vec<String> {
     let mut failures = Vec::new();
     for &caller in script.callers {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use dynamo_elector_rig::cli::{Place, Running, descendants, exit, guard_of, outlive, wait_until};
 use rustix::process::{Signal, kill_process};
 
-/// The supervisor and its guard are stopped before the command has started, and resume after the lease has expired.
+/// `run` and its `__guard` child, which starts the command, are suspended before the command has started. Both resume
+/// after the lease has expired.
 #[test]
 fn command_does_not_start_after_its_lease() {
     let place = Place::new();
@@ -27,12 +28,13 @@ fn command_does_not_start_after_its_lease() {
     old_leader.signal(Signal::CONT);
     std::thread::sleep(Duration::from_millis(500));
 
-    // The old leader's command may have started before the test suspended its guard. But that command must never start
-    // after the new leader's command.
+    // The old leader's command may have started before the test sent SIGSTOP to `guard`. But that command must never
+    // start after the new leader's command.
     assert_eq!(place.lines("starts").last().unwrap(), "2");
 }
 
-/// A stopped guard reads no messages, so its socket fills up with the signals that the supervisor forwards.
+/// `run` forwards signals over a socket to its guard, the helper process that kills the command when the lease ends. A
+/// suspended guard reads no messages, so that socket fills up.
 #[test]
 fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     let place = Place::new();
@@ -41,8 +43,8 @@ fn guard_that_was_stopped_for_long_does_not_save_its_processes() {
     place.wait_for_line("alive", "");
 
     kill_process(guard_of(&leader), Signal::STOP).unwrap();
-    // The kernel merges signals that arrive before the leader is scheduled again. So on a busy machine, no fixed number
-    // of signals is sure to fill the guard's socket.
+    // `leader` forwards each signal over a socket, which this loop must fill. No fixed number of signals is sure to do
+    // so on a busy machine, because the kernel merges signals that arrive before `leader` is scheduled again.
     wait_until("the end of the leader", || {
         // The leader may have ended since the last attempt.
         _ = kill_process(leader.pid(), Signal::USR1);
@@ -64,8 +66,8 @@ fn command_goes_on_after_its_reader_was_suspended() {
     let supervisor = Running::start(command);
     wait_until("the command", || place.lines("alive").len() > 5);
 
-    // The supervisor logs a line for each signal. The command writes whole blocks, which leaves room for a few lines in
-    // the pipe, so it takes many signals to block the log.
+    // The supervisor logs a line to the stderr pipe for each signal. `yes` fills that pipe in whole blocks, which
+    // leaves room for a few lines, so it takes many signals until a write of the log blocks.
     for _ in 0..100 {
         supervisor.signal(Signal::TSTP);
         std::thread::sleep(Duration::from_millis(10));
@@ -78,8 +80,8 @@ fn command_goes_on_after_its_reader_was_suspended() {
     assert_eq!(place.lines("terms"), ["1"], "the command must not have been restarted");
 }
 
-/// The guard kills the job while the supervisor is suspended. When the supervisor resumes, its elector drops the work
-/// of the expired term, and the exit status must still say that the job was interrupted.
+/// The lease expires while `run` is suspended, so its `__guard` child kills the job. When `run` resumes, it drops the
+/// future that waits for the job, but its exit status must still say that the job was interrupted.
 #[test]
 fn job_that_was_killed_at_its_deadline_is_reported() {
     let place = Place::new();
@@ -103,7 +105,8 @@ fn keeper_thread(supervisor: &Running) -> String {
     ids.find(|id| *id != main_thread && has_name(id)).unwrap()
 }
 
-/// The thread that renews the lease gets no processor time, while the main thread sees the guard kill the command.
+/// The thread that renews the lease gets no processor time. So the main thread sees the command die at the lease's
+/// deadline before the lease is reported as lost.
 #[test]
 #[ignore = "needs root"]
 fn loss_that_the_keeper_thread_notices_late_is_logged_as_a_loss() {
@@ -111,7 +114,7 @@ fn loss_that_the_keeper_thread_notices_late_is_logged_as_a_loss() {
     let supervisor = place.logged(place.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
     place.wait_for_line("began", "");
 
-    // `strace` holds the keeper thread in its next system call.
+    // `strace` blocks the thread that renews the lease in its next system call.
     let mut strace = Command::new("strace");
     strace.args(["-q", "-o", "/dev/null", "-p", &keeper_thread(&supervisor), "-e", "inject=all:delay_enter=600s"]);
     let strace = Running::start(strace);

@@ -1,4 +1,4 @@
-//! The life cycle that each template goes through on each platform.
+//! The life cycle that each deployment template in `packaging/` goes through on each platform, such as systemd.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use crate::site::{Partition, Report, Site, uptime};
 pub(crate) const FIRST_RELEASE: u32 = 1;
 pub(crate) const SECOND_RELEASE: u32 = 2;
 
-/// The number of replicas in each template.
+/// The number of replicas in each deployment template in `packaging/`.
 pub(crate) const REPLICAS: usize = 2;
 
-/// The number of shards in the template for shards.
+/// The number of shards that the deployment template `packaging/shards` configures.
 const SHARDS: usize = 16;
 
-/// A crontab whose job reports its work under the name `reloaded`.
+/// A crontab whose job writes [`Report`]s in which `work` is `reloaded`.
 pub(crate) const NEW_CRONTAB: &str = "* * * * * * * JOB=reloaded /app/worker 10";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) enum Template {
 impl Template {
     pub(crate) const ALL: [Self; 4] = [Self::Worker, Self::Cron, Self::Shards, Self::Sidecar];
 
-    /// The template's name, which is also its folder in `packaging/`. The worker has no folder.
+    /// The template's name, which is also its folder in `packaging/`. The files of `Worker` are in `packaging/` itself.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Worker => "worker",
@@ -39,13 +39,13 @@ impl Template {
         }
     }
 
-    /// How many units of work report to the journal: each shard, or only the leader.
+    /// How many workers are active concurrently across all replicas: one per shard, or only the leader's.
     fn work_units(self) -> usize {
         if self == Self::Shards { SHARDS } else { 1 }
     }
 }
 
-/// The replicas of a template on a platform.
+/// The replicas that a platform, such as systemd or Kubernetes, runs from a deployment template.
 pub(crate) trait Replicas {
     /// Starts a release, which replaces any earlier release. Returns when the platform considers the rollout complete.
     fn deploy(&mut self, release: u32);
@@ -57,8 +57,8 @@ pub(crate) trait Replicas {
     fn stop(&mut self);
 }
 
-/// Takes the replicas through a start, a rollout, `kill -9`, a network partition, a reload and a stop. Returns the time
-/// without work after the kill.
+/// Takes the replicas through a start, a rollout, `kill -9`, a network partition, a crontab reload and a stop. Returns
+/// how long the kill interrupted the work.
 pub(crate) fn run_life_cycle(template: Template, site: &Site, replicas: &mut impl Replicas) -> Duration {
     let work_units = template.work_units();
     replicas.deploy(FIRST_RELEASE);

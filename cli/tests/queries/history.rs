@@ -20,7 +20,7 @@ fn history_has_present_and_past_leaders() {
     assert_eq!(without_terms.stdout, "");
     assert_contains(without_terms.stderr, "no process has led billing");
 
-    // Each leader records the term before its own, in the background.
+    // Each leader writes the history entry of its predecessor in the background, so the test must wait for the entry.
     let count_terms = || terms(&table, "billing").as_array().unwrap().len();
     shut_down(table.lead("billing", "web-1"));
     let crashing_leader = table.lead("billing", "web-2");

@@ -132,8 +132,8 @@ fn late_yes_to_retire_spares_what_was_stored_meanwhile() {
 }
 
 /// `unlock` recognises the lease of a shard group's member by the JSON in the record's `data`. It can't rely on the
-/// shard map, because the role may not be allowed to read the map, or the map may be lost while the members run. A
-/// plain lock whose name only resembles a member's key can be unlocked.
+/// shard map, because the operator's IAM role may not allow reading the map, or the map may be lost while the members
+/// run. A plain lock whose name only resembles a member's key can be unlocked.
 #[tokio::test]
 async fn lease_of_a_member_is_not_unlocked_even_if_its_map_is_out_of_sight() {
     let table = Place::with_table();

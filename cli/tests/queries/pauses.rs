@@ -1,4 +1,4 @@
-//! What operators read about a pause, and about their earlier requests.
+//! What the CLI and the web pages show about a paused election, and about the outcome of an operator's request.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ fn second_operator_learns_whose_pause_it_is() {
     assert_lacks(first_pause, "already");
     table.wait_for_line("output", "ci has paused the election: migration-1");
 
-    // The same `--by` and `--reason` must get the notice too, because different CI pipelines may use the same values.
+    // A second `pause` must print "already paused" even with the same `--by` and `--reason` as the first, because
+    // different CI pipelines may use the same values.
     for options in ["--by bob", "--by ci --reason migration-1", "--keep-leader"] {
         let _case = case!(options);
         let second_pause = table.run(&format!("pause e -y {options}")).ok().stdout;

@@ -71,8 +71,8 @@ fn policy_is_that_of_the_repository() {
     assert_lacks(filled_in.stderr, "ACCOUNT");
 }
 
-/// The table's name contains the example name of the policies, the election's name has characters that are special to
-/// IAM, and the account has the dashes with which the AWS console shows it.
+/// The table's name contains `nightly-billing`, which the policy files use as a placeholder. The election's name has
+/// characters that are special to IAM, and the account has the dashes with which the AWS console shows it.
 #[test]
 fn policy_is_right_for_any_name_and_partition() {
     let options = "--table nightly-billing-locks --name z*${a} --account 1234-5678-9012";

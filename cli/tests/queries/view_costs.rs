@@ -1,4 +1,4 @@
-//! How often the views read a record, and how soon `list` shows its table.
+//! How often `ui`, `top` and `watch` read an election's record, and how soon `list` prints its first rows.
 
 use std::io::Read;
 

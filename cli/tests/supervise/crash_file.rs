@@ -58,8 +58,8 @@ impl Host {
     }
 }
 
-/// Kills a program and all its descendants, as the kernel does when a container ends, so that no guard is left to
-/// release the lease.
+/// Kills a program and all its descendants, as the kernel does when a container ends, so that no helper process is left
+/// to release the lease.
 fn crash(mut program: Running) {
     program.signal(Signal::STOP);
     let processes = descendants(program.pid());
@@ -142,7 +142,7 @@ fn nothing_is_released_while_a_process_of_the_command_lives() {
     let mut first = host.start("first", "a", "run e", &with_daemon);
     host.assert_leaders(&["first"]);
 
-    // The supervisor and its guard both die before they can kill the daemon.
+    // `run` and its `__guard` child both die before either can kill the daemon.
     host.place.suspend(&first);
     let guard = guard_of(&first);
     outlive(&[guard], || kill_process(guard, Signal::KILL).unwrap());
@@ -165,8 +165,8 @@ fn process_in_a_crash_loop_leaves_the_lead_to_a_healthy_one() {
     let healthy = host.run("healthy", "b");
     host.place.wait_for_line("output", "waiting: second leads");
 
-    // The healthy process is suspended, so the restarted process would win if it claimed the lease immediately after
-    // releasing its predecessor's lease.
+    // `healthy` is suspended, so `third` would win the election if it campaigned immediately after releasing the lease
+    // of the crashed `second`.
     host.place.suspend(&healthy);
     crash(second);
     let _third = host.run("third", "a");

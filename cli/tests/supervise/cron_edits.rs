@@ -133,8 +133,8 @@ fn inherited_pause_is_trouble_until_an_operator_confirms_it() {
     place.run("jobs e list").ok();
 }
 
-/// The leader can't match the edited lines to the old lines, because both lines have the same schedule, or both get a
-/// new schedule.
+/// Two unnamed crontab lines are edited together. The leader can't tell which new line replaces which old line, because
+/// the two share a schedule, or both get a new schedule.
 #[test]
 fn lines_that_are_edited_together_do_not_run_beside_themselves() {
     let line =
@@ -166,7 +166,7 @@ fn catching_up_on_all_drops_nothing() {
     let (place, mut cron) = start_cron(&crontab, &["--timing", "economy"]);
     place.wait_for_line("log", "");
 
-    // Nobody leads for five periods, so catching up takes longer than one period.
+    // Nobody leads for five of the job's periods, so the next leader needs more than one period for the missed runs.
     cron.signal(Signal::TERM);
     cron.ended();
     std::thread::sleep(Duration::from_secs(20));
@@ -248,7 +248,8 @@ fn line_that_was_commented_out_starts_from_its_return() {
     assert!(reports.is_empty(), "the absence of the line was reported as a failure: {reports:?}");
 }
 
-/// While the first line is commented out, the second line has the first line's generated name.
+/// The first crontab line with a given command gets a job name derived from that command alone. So while the first line
+/// is commented out, the second line takes over that name.
 #[test]
 fn restoring_one_of_two_lines_with_one_command_repeats_no_run() {
     let command = "echo $JOB_SCHEDULED_AT >> log";

@@ -1,4 +1,4 @@
-//! A crontab whose table loses responses, or whose clock steps.
+//! `cron` when responses from DynamoDB are lost, or when the host's wall clock jumps.
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::{Fate, Remote, Running, wait_until};

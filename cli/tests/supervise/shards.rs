@@ -224,7 +224,8 @@ fn recipes_of_the_manual_work_after_all_members_were_killed() {
     place.run("table create").ok();
     place.run(&["shards", "e", "set-checkpoint", "1", "-a b"]).ok();
 
-    // The recipe doubles the count, and copies the checkpoint of each shard N to the new shard N + 4.
+    // The script from `docs/shards.md` doubles the number of shards, and copies the checkpoint of each shard N to the
+    // new shard N + 4.
     run_and_kill_member(4);
     follow_recipe(&place, "### Changing the count");
     assert_eq!(place.run("shards e checkpoint 1").stdout, "-a b");

@@ -1,4 +1,4 @@
-//! A chart of the distributions of several clients.
+//! A chart of the cumulative distribution of a measured value, with one curve per lock client.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ impl Curve {
         Self { name: name.into(), values: sorted(values) }
     }
 
-    /// The corners of the curve as `(value, share)`, on an axis from `begin` to `end`.
+    /// The corners of the step curve as `(x, fraction of the values up to x)`, for `x` from `begin` to `end`.
     fn steps(&self, begin: f64, end: f64) -> Vec<(f64, f64)> {
         let share = |count: usize| count as f64 / self.values.len() as f64;
 

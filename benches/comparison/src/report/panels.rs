@@ -14,7 +14,7 @@ const SIZE_IN_PIXELS: (u32, u32) = (1_260, 420);
 const TITLE_FONT: (&str, i32) = ("sans-serif", 18);
 const LABEL_FONT: (&str, i32) = ("sans-serif", 13);
 
-/// One of the charts.
+/// One chart in a row of charts, with a line per lock client.
 pub(crate) struct Panel<'a> {
     pub(crate) title: &'a str,
     pub(crate) lines: Vec<Line<'a>>,

@@ -8,11 +8,10 @@ use dynamo_elector_rig::server::Call;
 
 use crate::peer::{Event, LeaseSettings};
 
-/// How late a driver may report a lost lock, in addition to its check intervals, because a busy host wakes threads
-/// late.
+/// The extra delay that is tolerated in the report of a lost lock, because a busy host wakes threads late.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// The time from an acquisition until the client reported the loss, clipped to the window of the measurement.
+/// An interval in which a client believed that it held the lock `key`, clipped to the time of the measurement.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Claim {
     pub(crate) key: String,
@@ -20,21 +19,21 @@ pub(crate) struct Claim {
     pub(crate) until: u64,
 }
 
-/// The claims of one client within a window.
+/// The intervals in which one client believed that it held its locks, during one measurement.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     pub(crate) all: Vec<Claim>,
-    /// How many claims ended with a loss within the window.
+    /// How often the client reported a lost lock during the measurement.
     pub(crate) lost: usize,
 }
 
-/// The claims that continued after the lease had expired at the store, when another client could have acquired the
-/// lock.
+/// Measures a client's belief that it held locks whose leases had expired at the store, when another client could have
+/// acquired those locks.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Expired {
-    /// How many locks had such a claim.
+    /// How many locks the client believed it held after their leases had expired.
     pub(crate) locks: usize,
-    /// The claimed time after the expiries, summed over all locks.
+    /// How long the client believed that it held expired locks, summed over all locks.
     pub(crate) seconds: f64,
 }
 
@@ -75,8 +74,8 @@ impl Claims {
 }
 
 impl Expired {
-    /// Compares the claims with the writes that the store applied. The driver may notice a loss up to two checks late,
-    /// and that delay does not count.
+    /// Finds the parts of `claims` in which the lease had expired, judging by the writes that the store applied. Each
+    /// lease is extended by two check intervals and `SLACK`, because polling may notice a lost lock that late.
     pub(crate) fn among(claims: &[Claim], calls: &[Call], settings: LeaseSettings) -> Self {
         let allowed = settings.lease + settings.check_interval * 2 + SLACK;
         let allowed_nanos = u64::try_from(allowed.as_nanos()).unwrap_or(u64::MAX);
@@ -119,7 +118,8 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
     const WINDOW: Range<u64> = 10 * SECOND..30 * SECOND;
-    /// With these settings, a claim counts as expired 10 s after a write: the lease, two check intervals and `SLACK`.
+    /// With these settings, `Expired::among` treats a lock as expired 10 s after a write: the sum of the lease, two
+    /// check intervals and `SLACK`.
     const SETTINGS: LeaseSettings = LeaseSettings {
         lease: Duration::from_secs(9),
         heartbeat: Duration::from_secs(3),

@@ -1,5 +1,5 @@
-//! Callers want one lock at a steady rate, and each caller gives up after a time. Measures how many of the possible
-//! turns the callers get.
+//! Callers request one lock at a steady rate, and each caller gives up after a timeout. Measures how many callers get
+//! the lock, compared with the most that could.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use super::steps::ensure_exclusive;
 use crate::network::{Cost, Network};
 use crate::peer::{Event, Kind, LeaseSettings, Mark, Peer, Turn};
 
-/// The simulated latency is higher than in other scenarios. That lowers the lock's capacity, in turns per second, so
-/// that callers at ten times the capacity do not saturate the host.
+/// The simulated latency is higher than in other scenarios. That lowers the lock's maximum throughput, so that callers
+/// who arrive at ten times that rate do not saturate the host.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_millis(5);
 /// After this time a caller gives up.
 const WAIT: Duration = Duration::from_secs(1);
-/// The first callers find an empty queue, so their turns do not count.
+/// Acquisitions in this initial period are left out of the throughput, because the first callers find an empty queue.
 const WARM_UP: Duration = Duration::from_secs(2);
 const COUNTED_SECONDS: Amount = Amount { quick: 2, full: 7 };
-/// Every caller has had its turn or has given up within this time, even if its client overruns `WAIT`.
+/// Every caller has released the lock or has given up within this time, even if its client overruns `WAIT`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The arrival rates of callers, as multiples of the lock's capacity. Each rate is measured with one client and with
-/// three clients. The two measurements run concurrently under a light load, and sequentially under the heavy load.
+/// The arrival rates of callers, as multiples of the lock's maximum throughput. Each rate is measured with one client
+/// and with three clients: concurrently under a light load, and sequentially under the heavy load.
 const LIGHT_LOADS: [f64; 2] = [0.5, 2.0];
 const HEAVY_LOAD: f64 = 10.0;
 
@@ -35,31 +35,31 @@ const HEAVY_LOAD: f64 = 10.0;
 pub(crate) struct Load {
     /// The number of clients, each of which has a process of its own.
     pub(crate) clients: usize,
-    /// The rate of callers, as a multiple of the capacity.
+    /// The arrival rate of callers, as a multiple of the lock's maximum throughput.
     pub(crate) times_capacity: f64,
-    /// The turns that began within the counted time.
+    /// How many callers got the lock during the measurement, which excludes the warm-up.
     pub(crate) served: usize,
-    /// The turns that an ideal client would serve within the counted time.
+    /// The value of `served` for an ideal client, which never leaves the lock idle while a caller waits.
     pub(crate) possible: usize,
-    /// The price of all requests, divided by all turns. Both include the warm-up, and the price includes the callers
-    /// that gave up.
+    /// The price of all requests, divided by the number of acquisitions. Both include the warm-up, and the price
+    /// includes the requests of callers that gave up.
     pub(crate) microdollars_per_turn: Option<f64>,
 }
 
-/// When callers arrive, and which turns count. All times are counted from the first arrival.
+/// When callers request the lock, and when throughput is measured. All times are relative to the first arrival.
 #[derive(Debug, Clone, Copy)]
 struct Arrivals {
     times_capacity: f64,
-    /// Turns count if they begin within this time after the warm-up.
+    /// How long throughput is measured after the warm-up.
     counted: Duration,
 }
 
 impl Arrivals {
-    /// A turn takes one round trip for its claim, its hold, and one round trip for its release. This time is the
-    /// same for every client.
+    /// How long one caller occupies the lock: a round trip to acquire it, `HOLD`, and a round trip to release it. This
+    /// time is the same for every client.
     const TURN: Duration = ROUND_TRIP.saturating_mul(2).saturating_add(HOLD);
 
-    /// Evenly spaced times from the start of the warm-up to the end of the counted time.
+    /// Evenly spaced times from the start of the warm-up to the end of the measurement.
     fn every(self, period: Duration) -> impl Iterator<Item = Duration> {
         (0..).map(move |number| period * number).take_while(move |at| *at < WARM_UP + self.counted)
     }
@@ -73,8 +73,8 @@ impl Arrivals {
         (WARM_UP..WARM_UP + self.counted).contains(&turn_begins)
     }
 
-    /// How many turns an ideal client would serve within the counted time. Such a client claims the lock as soon as the
-    /// lock is free and a caller waits. Each turn begins with the response to its claim.
+    /// How many callers would get the lock from an ideal client during the measurement. Such a client sends its write
+    /// as soon as the lock is free and a caller waits, and the caller has the lock one round trip later.
     fn possible_turns(self) -> usize {
         let claims = self.every(Self::TURN.div_f64(self.times_capacity.min(1.0)));
         claims.filter(|sent| self.is_counted(*sent + ROUND_TRIP)).count()
@@ -130,7 +130,7 @@ async fn offer(peers: &[Peer], arrivals: Arrivals) -> anyhow::Result<Load> {
     for (client, peer) in peers.iter().enumerate() {
         turns.extend(turns_of_callers(peer, marks[client], callers_per_client[client]).await?);
     }
-    // The drivers report every caller as worker 0, but each caller is a holder of its own.
+    // Every caller is reported as worker 0, but the check of mutual exclusion must treat each as a separate holder.
     for (caller, turn) in turns.iter_mut().enumerate() {
         turn.worker = caller;
     }
@@ -146,7 +146,7 @@ async fn offer(peers: &[Peer], arrivals: Arrivals) -> anyhow::Result<Load> {
     })
 }
 
-/// Waits until each of a client's callers has had its turn or has given up. Returns the turns.
+/// Waits until each of a client's callers has released the lock or has given up. Returns when the lock was held.
 async fn turns_of_callers(peer: &Peer, mark: Mark, callers: usize) -> anyhow::Result<Vec<Turn>> {
     let as_answer = |event: &Event| matches!(event, Event::Turn(_) | Event::Refused {}).then(|| event.clone());
     let answers = peer.collect(mark, callers, TIMEOUT, as_answer).await?;

@@ -1,4 +1,4 @@
-//! The network, the counts and the durations of a run.
+//! The simulated network of a benchmark run, and how often and how long its scenarios measure.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::peer::kind::{LEASES, LOCKS};
 pub(crate) struct Plan {
     pub(crate) round_trip: Duration,
     pub(crate) quick: bool,
-    /// The factor for the counts and durations of a full run.
+    /// Multiplies each scenario's counts and durations, unless `quick` is set.
     pub(crate) scale: f64,
 }
 
@@ -22,7 +22,7 @@ pub(crate) struct Amount {
 }
 
 impl Plan {
-    /// Starts a new engine with the tables of all clients.
+    /// Starts a new simulated DynamoDB with the tables of all clients.
     pub(crate) async fn network(&self) -> anyhow::Result<Network> {
         Network::start(self.round_trip, &[LOCKS, LEASES]).await
     }

@@ -1,4 +1,5 @@
-//! Checks the claims of the views against the workers' journal. All times are in milliseconds.
+//! Checks what `status`, `top` and the other views of an election report against the journal, in which each leader logs
+//! its work. All times are in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -29,7 +30,7 @@ pub(super) enum Claim {
         after: Token,
         length: u64,
     },
-    /// A list has this term more than once, which is never right.
+    /// A web page's table of terms lists this term more than once, which is never right.
     ListedTwice(Token),
 }
 
@@ -40,7 +41,8 @@ impl Claim {
     }
 }
 
-/// A claim of a view. The claim must have been true at some time between `from` and `until`.
+/// What a view, such as `status` or `top`, has reported. `claim` must have been true at some time between `from` and
+/// `until`.
 #[derive(Debug)]
 pub(super) struct Statement {
     pub(super) view: &'static str,
@@ -53,7 +55,7 @@ pub(super) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
-/// The times of a term's first and last line in the journal.
+/// When the leader of a term first and last logged work.
 #[derive(Debug)]
 struct Work {
     first: u64,
@@ -61,7 +63,7 @@ struct Work {
 }
 
 struct Truth {
-    /// When each term has worked. A term that wrote nothing to the journal has no entry.
+    /// When the leader of each term has worked. A term whose leader logged no work has no entry.
     terms: BTreeMap<Token, Work>,
     /// The terms whose leaders have written a release.
     released: BTreeSet<Token>,
@@ -80,7 +82,7 @@ impl Truth {
         Self { terms, released }
     }
 
-    /// The time of the first journal line of any term after the term `token`.
+    /// The earliest time at which a leader with a fencing token above `token` logged work.
     fn next_start(&self, token: Token) -> Option<u64> {
         self.terms.range(token + 1..).next().map(|(_, work)| work.first)
     }
@@ -89,7 +91,7 @@ impl Truth {
         let Statement { from, until, claim, .. } = *statement;
         match claim {
             Claim::Leads(token) => {
-                // If a term wrote nothing to the journal, the start of the next term counts as its end.
+                // If a term's leader logged no work, the term is taken to end when the next term starts.
                 let end = self.terms.get(&token).map(|work| work.last).or_else(|| self.next_start(token));
                 end.is_none_or(|end| from < end + 2 * LEASE)
             }
@@ -102,7 +104,8 @@ impl Truth {
             Claim::EndedWithoutRelease(token) => !self.released.contains(&token),
             Claim::Gap { after, length } => {
                 let Some(work) = self.terms.get(&after) else { return true };
-                // If the view may not have seen the next term yet, the gap may extend to the time of the statement.
+                // A report made before or just after the next term's start may not know of that term, so the reported
+                // time without a leader may extend to `until`.
                 let end_of_gap = match self.next_start(after) {
                     Some(next_start) if from >= next_start + SLACK => next_start.min(until),
                     _ => until,
@@ -114,7 +117,8 @@ impl Truth {
     }
 }
 
-/// Checks each statement against the workers' effects, and against the table's `history` after the experiment.
+/// Checks each statement against the work that the leaders logged (`effects`), and against the election's final
+/// `history`.
 #[track_caller]
 pub(super) fn assert_all_true(statements: &[Statement], effects: &[Effect], history: &Value) {
     let truth = Truth::new(effects, history);
@@ -140,7 +144,7 @@ pub(super) fn assert_all_true(statements: &[Statement], effects: &[Effect], hist
     assert!(truth.terms.len() > 1, "nobody has taken over");
 }
 
-/// The views that have said at least once who leads, or that nobody leads, in alphabetical order.
+/// The sorted names of the commands and web pages that have said at least once who leads, or that nobody leads.
 pub(super) fn views_that_name_a_leader_or_none(statements: &[Statement]) -> Vec<&'static str> {
     let is_definite = |statement: &&Statement| matches!(statement.claim, Claim::Leads(_) | Claim::Nobody { .. });
     let views: BTreeSet<&str> = statements.iter().filter(is_definite).map(|statement| statement.view).collect();
