@@ -1,7 +1,8 @@
-//! What a lock through `serve --for-clients` costs beside one through the library: time, requests and memory.
+//! Compares locking through the sidecar (`serve --for-clients`) and through the library: time, requests and memory.
 //!
-//! `cargo bench --bench sidecar`, on an idle machine. Both use one store, behind a round trip of 20 ms. It fails if the
-//! sidecar adds more than 2 ms or any request, or needs more than 15 MB for 1,000 leases. `PROGRAM` names another build.
+//! Run `cargo bench --bench sidecar` on an idle machine. The sidecar and the library use one DynamoDB emulator, with a
+//! round trip of 20 ms. The benchmark fails if the sidecar adds more than 2 ms or any request, or needs more than 15 MB
+//! for 1,000 leases. The environment variable `PROGRAM` selects another `dynamo-elector` binary.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
@@ -24,12 +25,12 @@ const MAX_ADDED_MILLIS: f64 = 2.0;
 const MAX_ADDED_BYTES: i64 = 15_000_000;
 
 fn main() {
-    // `cargo test --all-targets` runs this program without that argument.
+    // Skip the benchmark under `cargo test --all-targets`, which does not pass `--bench`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
 
-    // The library and the sidecar each have a port of the store, so that their requests are counted apart.
+    // The library and the sidecar connect to different ports, so that their requests can be counted separately.
     let store = Server::start();
     let distance = Distance { round_trip: Duration::from_millis(20), delays_handshakes: false };
     let library_port = store.open_port(distance);
@@ -45,7 +46,8 @@ fn main() {
     let mut library_times = Vec::new();
     let mut sidecar_times = Vec::new();
     for turn in 0..TURNS {
-        // Each key is used twice: once while it is new, and once so much later that the client sees no loop.
+        // Each key is used twice, first without a record and then with one. The uses are far apart, because a client
+        // that reacquires a lock in quick succession may pause to give other clients a chance.
         let key = turn % (TURNS / 2);
         library_times.push(millis_of(|| runtime.block_on(turn_in_library(&locks, &format!("library/{key}")))));
         sidecar_times.push(millis_of(|| turn_in_sidecar(&sidecar, &format!("client/{key}"))));
@@ -95,7 +97,7 @@ fn turn_in_sidecar(sidecar: &Sidecar, name: &str) {
     assert_eq!(response.status, 204);
 }
 
-/// Leaves out the client's checks of the table, which have no key, and are sent periodically.
+/// Counts the requests that have a key, which excludes the lock client's periodic checks of the table.
 fn requests_for_locks(port: &Server, since: u64) -> usize {
     port.calls_since(since).iter().filter(|call| !call.key.is_empty()).count()
 }

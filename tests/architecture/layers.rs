@@ -77,8 +77,8 @@ fn modules_use_only_lower_layers() {
     assert_found_at_least(151, "uses of other modules", checked);
 }
 
-/// The modules of the protocol that may use both the safety code and the pacing code. Pacing decides when a client
-/// sends its requests. Every module that is not listed here counts as safety code, so a new module does too.
+/// The modules of `protocol` that may use `pacing`, which decides when a client sends its requests. All other modules
+/// of `protocol`, including new ones, are treated as safety code: mutual exclusion depends on them.
 const MAY_USE_PACING: &[&str] = &["campaign", "candidate", "choice", "client", "lock_release", "mod", "pacing"];
 
 /// `file` is a path within `src`.
@@ -86,7 +86,7 @@ fn may_use_pacing(file: &str) -> bool {
     file.strip_prefix("protocol/").is_some_and(|file| MAY_USE_PACING.contains(&module_of(file)))
 }
 
-/// Describes each use by which safety code reaches pacing, directly or through a module that may use pacing.
+/// Describes each dependency of a `protocol` module outside [`MAY_USE_PACING`] on a module in that list.
 fn pacing_in_safety_code(src: &Path) -> Vec<String> {
     let mut violations = Vec::new();
     for (file, used_files) in uses(src) {
@@ -108,8 +108,8 @@ fn safety_code_uses_no_pacing() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
-/// The safety code decides from the responses that it has observed whether a claim is safe. The waiting code, which is
-/// the modules in `MAY_USE_PACING`, must not supply those observations, because it could then make any claim look safe.
+/// Whether a client may claim a lock follows from the responses that it has observed. The modules in `MAY_USE_PACING`
+/// must not supply those observations, because a bug in these modules could then make any claim look safe.
 #[test]
 fn waiting_code_reports_no_responses() {
     let mut checked = 0;
@@ -128,7 +128,7 @@ fn waiting_code_reports_no_responses() {
     assert_found_at_least(21, "files of waiting code", checked);
 }
 
-/// Tests the check itself. Each case adds one forbidden line to a copy of the real protocol.
+/// Tests `pacing_in_safety_code` itself. Each case adds one forbidden line to a copy of `src/protocol`.
 #[test]
 fn pacing_in_safety_code_is_found() {
     struct Case {
@@ -185,7 +185,7 @@ fn no_files_use_each_other() {
     assert_no_cycles(&library);
 }
 
-/// The layers of the command line from the bottom up. A module may use only those of lower rows.
+/// The layers of the command-line crate, lowest first. A module may use only the modules of earlier rows.
 const CLI_LAYERS: &[&[&str]] = &[
     &["exit"],
     &["output"],

@@ -18,7 +18,7 @@ pub(super) const HEARTBEAT: u64 = 2_500;
 pub(super) const VALIDITY: u64 = 8_000;
 pub(super) const POLL: u64 = 1_000;
 
-/// The time between two attempts of a candidate after an error that only a person can fix.
+/// The time between a candidate's retries after an error that is not transient, such as denied access.
 pub(super) const SLOW_RETRY: u64 = 10 * POLL;
 
 /// The time between two samples of [`Pair::watch`].
@@ -127,7 +127,7 @@ impl Failover {
         assert_in_range("the time until the leader stopped", self.stopped_after, earliest..=millis(VALIDITY));
     }
 
-    /// Checks that the follower has taken over soon after the leader's release, without waiting for the lease.
+    /// Checks that the follower took over soon after the leader's release, without waiting for the lease to expire.
     #[track_caller]
     pub(super) fn assert_took_over_after_release(&self) {
         assert!(self.took_over_after > self.stopped_after, "{self:?}");
@@ -159,7 +159,7 @@ impl Pair {
         configure_one: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
         configure_two: impl FnOnce(LockClientBuilder) -> LockClientBuilder,
     ) -> Self {
-        // The guard must live as long as the pair, so the recorder is leaked.
+        // The `LocalRecorderGuard` borrows the recorder and is stored in the `Pair`, so the recorder is leaked.
         let metrics: &'static PrometheusRecorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
         let recording = metrics::set_default_local_recorder(metrics);
 
@@ -233,7 +233,7 @@ impl Pair {
         assert_eq!(self.one.fencing_token(), Some(1));
     }
 
-    /// Watches for `time`. The first replica must stop within its validity, and the second replica must not take over.
+    /// Watches for `time`. The first replica must stop leading within [`VALIDITY`], and the second must not take over.
     pub(super) async fn assert_term_ends_without_successor(&self, time: u64) {
         let watched = self.watch(time).await;
         let stopped_after = watched.stopped_after.expect("the first replica still leads");

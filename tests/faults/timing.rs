@@ -120,7 +120,7 @@ async fn takeover_waits_for_lease_written_in_record() {
         assert_in_range("the time until the takeover", failover.took_over_after, after_lease);
         assert_in_range("the time without a leader", failover.gap(), leader.guard()..);
 
-        // The new leader writes its own lease.
+        // The new leader writes its own lease duration to the record.
         sleep(1).await;
         let record = pair.two.locks.get("e").await.unwrap().unwrap();
         assert_eq!(record.lease(), follower.lease());

@@ -1,4 +1,5 @@
-//! The journal of a contest: which contender considered itself the holder, for how long, and with which fencing token.
+//! Records which of the processes that compete for a lock considered itself the holder, for how long, and with which
+//! fencing token.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! One candidate of an election, and the checks of its reports.
+//! One candidate of an election, and the checks of its status, health, callbacks and gauges.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -47,8 +47,8 @@ pub(crate) struct Candidate {
     work: LeaderWork,
     watcher: Watcher,
     callbacks: Arc<Mutex<CallbackLog>>,
-    /// Identifies the pause that the candidate reported at the last check, by the value of `Truth::instructions` at
-    /// that time. It is `None` if the candidate reported no pause, or if its reads could fail.
+    /// If the candidate reported the election as paused at the last check: how often the operator had paused or resumed
+    /// it by then, which identifies that pause. `None` otherwise, or if the candidate's reads could fail.
     reported_pause: Option<u32>,
 }
 
@@ -158,8 +158,8 @@ impl Candidate {
         }
     }
 
-    /// Whether the candidate polls the record. A candidate sends no reads from the start of its term until its release
-    /// is over.
+    /// Whether the candidate polls the election's record. A candidate sends no reads from the start of its term until
+    /// it has finished releasing the lease.
     fn is_reading(&self) -> bool {
         !self.is_shut_down && self.watcher.replay().phase == TermPhase::Released
     }
@@ -171,7 +171,7 @@ impl Candidate {
 
         checker.of(name, Property::CallbackKnowsLeader).expect("the leader", &log.leader, &status.leader);
 
-        // Each term has all three calls, except that the last term of a running candidate may be incomplete.
+        // Each term logs `Elected`, `Demoted` and `Released`, but a running candidate's last term may be incomplete.
         let elections = log.calls.iter().filter(|(callback, _)| *callback == Callback::Elected);
         let whole_term = |token| [Callback::Elected, Callback::Demoted, Callback::Released].map(|call| (call, token));
         let mut expected: Vec<_> = elections.flat_map(|(_, fencing_token)| whole_term(*fencing_token)).collect();

@@ -14,7 +14,7 @@ use crate::network::{Network, is_for_side_record, is_write};
 use crate::support::sleep;
 
 pub(crate) struct Process {
-    /// The name of the process in stories, such as `candidate-2`.
+    /// The name of the process in the test's output, such as `candidate-2`.
     pub(crate) name: String,
     pub(crate) locks: LockClient,
     pub(crate) gauges: Gauges,
@@ -78,12 +78,12 @@ impl Process {
         });
     }
 
-    /// Whether the network has not changed for `time`, so that no older request is in flight.
+    /// Whether `time` has passed since the last `set_network`, so that no request from before that call is in flight.
     pub(crate) fn has_had_network_for(&self, time: Duration) -> bool {
         self.network_since.elapsed() >= time
     }
 
-    /// Whether all writes of the election's record are denied, and the process has received such a denial.
+    /// Whether all writes of the election's record fail with `AccessDenied`, and the process has tried such a write.
     pub(crate) fn knows_writes_are_denied(&self) -> bool {
         self.network.denies_election_writes() && self.was_write_denied.load(Ordering::Relaxed)
     }

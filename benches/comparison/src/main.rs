@@ -1,4 +1,4 @@
-//! Compares dynamo-elector with other lock clients: the same engine, network and scenarios for all. See
+//! Compares dynamo-elector with other lock clients. All use the same DynamoDB emulator, network and scenarios. See
 //! `benches/comparison/README.md`.
 
 mod busy;
@@ -31,19 +31,19 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs the scenarios with every client that is built, and writes the report.
+    /// Runs the scenarios with every lock client whose executable has been built, and writes the report.
     Run(run::Options),
-    /// Runs this crate as a driver. The harness starts it.
+    /// Runs a lock client or elector of dynamo-elector, controlled through stdin. The benchmark starts this process.
     Driver { layer: driver::Layer },
     /// Counts the connections that a client opens in an outage, and prints a table.
     Outage(outage::Options),
-    /// Compares this crate's schedule with tokio-cron-scheduler, and prints two tables.
+    /// Compares dynamo-elector's scheduler with tokio-cron-scheduler, and prints two tables.
     Schedules(schedules::Options),
-    /// Runs one replica with scheduled jobs. `schedules` starts it.
+    /// Runs one replica with scheduled jobs. The subcommand `schedules` starts this process.
     Replica(schedules::replica::Options),
-    /// Compares this crate's shards with KCL's lease coordinator, and prints a table.
+    /// Compares dynamo-elector's shards with KCL's lease coordinator, and prints a table.
     Shards(shards::Options),
-    /// Runs one member of a group. `shards` starts it.
+    /// Runs one member of a shard group. The subcommand `shards` starts this process.
     Member(shards::member::Options),
     /// Writes the report from stored results, without measuring anything.
     Report {

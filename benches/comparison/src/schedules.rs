@@ -36,7 +36,7 @@ const MILLIS_OF_FAULT: Range<u64> = 1_000..6_000;
 
 const MANY_JOBS: usize = 100;
 const MANY_JOBS_SECONDS: u64 = 15;
-/// This crate creates the records of the jobs during this time, which is not measured.
+/// dynamo-elector creates the records of the jobs during this time, which is not measured.
 const WARM_UP_SECONDS: u64 = 4;
 
 #[derive(Debug, Args)]
@@ -112,7 +112,7 @@ impl Fleet {
     }
 }
 
-/// Runs one job on several replicas under faults. Returns the scheduler's row of the table.
+/// Runs one job on several replicas under faults. Returns the scheduler's row of the printed results.
 async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Result<Vec<String>> {
     const JOBS: usize = 1;
 
@@ -135,7 +135,7 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
     let occurrences = Occurrences::count(&starts, measured_seconds);
     let left_out = due - occurrences.ran;
 
-    // A skipped occurrence counts as reported if the job's record accounts for it, although no replica has started it.
+    // `reported` is how many of the scheduled runs that no replica has started are accounted for in the job's record.
     let ever_ran = Occurrences::count(&starts, 0..u64::MAX).ran;
     let reported = recorded_occurrences(&url).await?.saturating_sub(ever_ran).min(left_out);
 
@@ -153,7 +153,7 @@ async fn run_with_faults(scheduler: Scheduler, options: &Options) -> anyhow::Res
     ])
 }
 
-/// Kills or freezes one replica after another, as long as the faults fit into `options.seconds`. Returns their number.
+/// Kills or freezes one replica after another, for at most `options.seconds`. Returns the number of faults.
 async fn inject_faults(fleet: &Fleet, replicas: &mut [Child], options: &Options) -> anyhow::Result<usize> {
     let mut random = fastrand::Rng::with_seed(options.seed);
     let mut time_left = Duration::from_secs(options.seconds);
@@ -192,7 +192,7 @@ fn pid(child: &Child) -> anyhow::Result<Pid> {
     Pid::from_raw(i32::try_from(id)?).context("no process")
 }
 
-/// How many occurrences the records of the jobs count as run, open or missed. tokio-cron-scheduler has no records.
+/// The number of ended, unfinished and missed runs in the records of the jobs. tokio-cron-scheduler has no records.
 async fn recorded_occurrences(url: &str) -> anyhow::Result<usize> {
     let locks = LockClient::builder(&sdk::client(url), LOCKS.name).build().await?;
     let jobs = ScheduleAdmin::new(&locks, ELECTION)?.jobs().await?;
@@ -201,7 +201,7 @@ async fn recorded_occurrences(url: &str) -> anyhow::Result<usize> {
     Ok(usize::try_from(recorded)?)
 }
 
-/// The occurrences of one job within a period.
+/// Counts the occurrences (scheduled times) of one job within a period.
 #[derive(Debug, PartialEq)]
 struct Occurrences {
     /// How many occurrences ran at least once.
@@ -220,7 +220,7 @@ impl Occurrences {
     }
 }
 
-/// Runs many jobs in one process without faults. Returns the scheduler's row of the table.
+/// Runs many jobs in one process without faults. Returns the scheduler's row of the printed results.
 async fn run_many_jobs(scheduler: Scheduler) -> anyhow::Result<Vec<String>> {
     // The process starts at a random moment. tokio-cron-scheduler polls each half second, so the moment of its start
     // decides how late its runs are.

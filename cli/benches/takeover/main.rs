@@ -1,12 +1,13 @@
-//! How soon another replica of `run` works, how soon the old processes are dead, and how much memory it takes.
+//! Measures the memory of `dynamo-elector run`, and two delays after a leader fails: until its command has started
+//! again on a replica, and until the old command's processes are dead.
 //!
-//! `cargo bench --bench takeover`, on an idle machine. The table is a file, so no network is measured.
+//! Run `cargo bench --bench takeover` on an idle machine. The table is a file, so no network is measured.
 //!
 //! | variable | meaning | default |
 //! | --- | --- | --- |
 //! | `SAMPLES` | how often each case is measured | 20 |
-//! | `PROGRAM` | the absolute path of the program | that of this build |
-//! | `TIMING` | its `--timing` | `default` |
+//! | `PROGRAM` | the absolute path of `dynamo-elector` | this build's binary |
+//! | `TIMING` | the value of `--timing` | `default` |
 
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
@@ -14,7 +15,7 @@
 mod cases;
 
 fn main() {
-    // `cargo test --all-targets` runs this program without that argument.
+    // Skip the benchmark under `cargo test --all-targets`, which does not pass `--bench`.
     #[cfg(target_os = "linux")]
     if std::env::args().any(|argument| argument == "--bench") {
         cases::run();

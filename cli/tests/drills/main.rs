@@ -1,7 +1,8 @@
-//! Incidents with real processes. Each drill runs the commands that `docs/runbook.md` prints for its incident, and many
-//! drills wait for the alert first. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI. `.ci/run` runs them.
+//! Incident drills with real processes. Each test runs the commands that `docs/runbook.md` gives for its incident,
+//! often after waiting for the alert. They need Prometheus, `curl`, `ps`, `gdb` and the AWS CLI. `.ci/run` runs them.
 //!
-//! `incidents.rs` judges the alerts and the dashboard by whole incidents, and needs only Python and `promtool` 2 and 3.
+//! `incidents.rs` checks the alerts and the dashboard against metrics recorded from the start to the end of each
+//! incident. It needs only Python and `promtool` 2 and 3.
 //!
 //! The drills mostly wait, so run many concurrently: `cargo test --test drills -- --test-threads 16`. With more
 //! threads, replicas lose their leases on a slow machine. With `--nocapture` the drills print what the operator sees.

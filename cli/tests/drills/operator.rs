@@ -1,6 +1,6 @@
-//! An operator on call, who runs only the commands that a section of the runbook prints.
+//! A simulated on-call operator, who runs only the commands in a section of the runbook.
 //!
-//! A drill selects a command by a `part` of its text, and gets the section's first command that contains that part.
+//! A test selects a command by a `part` of its text, and gets the section's first command that contains that part.
 
 use std::cell::RefCell;
 use std::io::Write;
@@ -28,11 +28,11 @@ static AWS_CLI: LazyLock<String> = LazyLock::new(|| {
 });
 
 pub(crate) struct Operator {
-    /// The text of the section that the operator follows.
+    /// The text of the runbook section that the operator follows.
     section: String,
     /// The runbook's placeholders, such as `NAME`, with their values.
     placeholders: Vec<(&'static str, String)>,
-    /// The commands of the section that the drill has used.
+    /// The commands in `section` that the test has run.
     used: RefCell<Vec<String>>,
 }
 
@@ -94,7 +94,7 @@ impl Operator {
         self.used.get_mut().clear();
     }
 
-    /// The commands of the section, with their placeholders filled in.
+    /// The commands of the current runbook section, with their placeholders filled in.
     fn commands(&self) -> Vec<String> {
         let mut commands = commands_in(&self.section);
         for command in &mut commands {
@@ -105,8 +105,8 @@ impl Operator {
         commands
     }
 
-    /// Returns the section's first command that contains `part`. The caller must run the command, because it now counts
-    /// as used.
+    /// Returns the runbook section's first command that contains `part`. The caller must run the command, because
+    /// `assert_ran_all` assumes from now on that it has run.
     #[must_use]
     #[track_caller]
     pub(crate) fn command(&self, part: &str) -> String {
@@ -187,7 +187,7 @@ impl Operator {
 /// Whether a request leaves the table as it is.
 fn is_harmless(call: &Call) -> bool {
     let is_read = call.action.starts_with("Describe") || ["GetItem", "Scan"].contains(&call.action.as_str());
-    // The probes of `doctor` have a condition that no item meets.
+    // The test writes of `dynamo-elector doctor` change nothing, because no item meets their condition.
     let is_probe = call.body.to_string().contains("attribute_not_exists(doctorProbe)");
     is_read || is_probe
 }

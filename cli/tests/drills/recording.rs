@@ -1,8 +1,7 @@
-//! The metrics of real processes, stretched over the minutes and hours that the alerts need.
+//! Records the metrics of real processes on a simulated timeline, because alerts take minutes or hours to fire.
 //!
-//! A story (a scenario in `stories.rs`) brings its replicas into a state, and then says how long that state lasts on a
-//! simulated timeline, the "stretched time". So the values are real, and the times do not depend on the speed of the
-//! host.
+//! A scenario in `stories.rs` brings its replicas into a state, and then says how long that state lasts in simulated
+//! time. So the values are real, and the times do not depend on the speed of the host.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +19,7 @@ pub(crate) type Scrape = BTreeMap<String, f64>;
 /// The scrape of each running process. The key is the process's owner name, such as `web-1`.
 type Scrapes = BTreeMap<&'static str, Scrape>;
 
-/// A period of the stretched time in which the processes report the same values.
+/// A period of simulated time during which the metrics do not change.
 #[derive(Clone)]
 struct Span {
     seconds: Range<u32>,
@@ -36,7 +35,7 @@ pub(crate) struct Recording {
     spans: Vec<Span>,
     /// What [`repeat_for`](Self::repeat_for) has added to the counters and fencing tokens of running processes.
     added: Scrapes,
-    /// Whether the story makes requests fail on purpose. If it does not, scrapes omit the series of failed requests,
+    /// Whether the test makes requests fail on purpose. If it does not, scrapes omit the series of failed requests,
     /// because a request may time out by accident on a busy host.
     pub(crate) has_faults: bool,
 }
@@ -74,7 +73,8 @@ impl Recording {
         }
     }
 
-    /// Starts or replaces a replica. Its access key is its owner, so that the table can deny a single replica.
+    /// Starts or replaces a replica. Its AWS access key ID is `owner`, so that the DynamoDB mock can deny the requests
+    /// of a single replica.
     pub(crate) fn start(&mut self, owner: &'static str, arguments: &str) {
         self.site.start(owner, &format!("env AWS_ACCESS_KEY_ID={owner} dynamo-elector {arguments}"));
         self.added.remove(owner);
@@ -83,7 +83,7 @@ impl Recording {
         }
     }
 
-    /// The stretched time so far, in seconds.
+    /// The length of the recording so far, in simulated seconds.
     pub(crate) fn now(&self) -> u32 {
         self.spans.last().map_or(0, |span| span.seconds.end)
     }
@@ -98,7 +98,7 @@ impl Recording {
 
     /// The current metrics of a replica, or `None` if its process does not respond.
     fn scrape(&mut self, owner: &str) -> Option<Scrape> {
-        // The port of a process that has ended may belong to another drill.
+        // Another test may have reused the port of a process that has ended.
         if !self.is_running(owner) {
             return None;
         }
@@ -122,17 +122,17 @@ impl Recording {
         scrapes
     }
 
-    /// The real value of a metric in one process, and 0 if the process does not respond. See [`sum`] for the selector.
+    /// Scrapes one process now, and returns the [`sum`] for `selector`, or 0 if the process does not respond.
     pub(crate) fn value(&mut self, owner: &str, selector: &str) -> f64 {
         self.scrape(owner).map_or(0.0, |scrape| sum(&scrape, selector))
     }
 
-    /// The real value of a metric, summed over all processes.
+    /// Scrapes all processes now, and sums the series that match `selector`.
     pub(crate) fn total(&mut self, selector: &str) -> f64 {
         self.scrape_all().values().map(|scrape| sum(scrape, selector)).sum()
     }
 
-    /// Waits in real time for a condition of the live processes, while the stretched time stands still.
+    /// Waits in real time until `condition` holds. The wait adds nothing to the recording.
     #[track_caller]
     pub(crate) fn wait_until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
@@ -149,7 +149,7 @@ impl Recording {
         self.wait_until(selector, |live| live.total(selector) > before);
     }
 
-    /// Scrapes the processes once, and records that those values last for `seconds` of stretched time.
+    /// Scrapes the processes once, and records that those values last for `seconds` of simulated time.
     pub(crate) fn record_for(&mut self, seconds: u32) {
         let wall_clock = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
         let mut scrapes = self.scrape_all();
@@ -157,7 +157,7 @@ impl Recording {
         self.spans.push(Span { seconds: self.now()..self.now() + seconds, scrapes, wall_clock });
     }
 
-    /// Sums a metric over all processes like [`total`](Self::total), but uses the values of the last recorded span.
+    /// Like [`total`](Self::total), but sums the last recorded values instead of scraping the processes.
     pub(crate) fn recorded_total(&self, selector: &str) -> f64 {
         self.spans.last().unwrap().scrapes.values().map(|scrape| sum(scrape, selector)).sum()
     }
@@ -167,8 +167,9 @@ impl Recording {
         self.spans.pop();
     }
 
-    /// Runs `cycle` once, and repeats what it has recorded until `seconds` have passed. Counters and fencing tokens
-    /// rise in each repetition as they did in the real cycle. No process may start or end in the cycle.
+    /// Runs `cycle` once, and repeats the metrics that it has recorded to fill `seconds` of simulated time. Counters
+    /// and fencing tokens rise in each repetition as they did during `cycle`. No process may start or end during
+    /// `cycle`.
     pub(crate) fn repeat_for(&mut self, seconds: u32, cycle: impl FnOnce(&mut Self)) {
         let end = self.now() + seconds;
         let first_span = self.spans.len();
@@ -252,7 +253,7 @@ impl Recording {
     }
 }
 
-/// Converts the jobs' next run times from real time to stretched time by adding `shift`. On a leader, the next run
+/// Converts the jobs' next run times from real time to simulated time by adding `shift`. On a leader, the next run
 /// stays as far in the future as it really was. Any other process repeats its last reported times, which `latest`
 /// keeps.
 fn stretch_due_times(scrape: &mut Scrape, shift: f64, latest: &mut Scrape) {

@@ -1,4 +1,4 @@
-//! Replays a recording to `observability/alerts.yml` and to the dashboard's tiles, with `promtool test rules`.
+//! Evaluates `observability/alerts.yml` and the dashboard's queries on recorded metrics, with `promtool test rules`.
 //!
 //! All times are seconds since the start of the recording.
 
@@ -21,7 +21,8 @@ use crate::stories::MINUTE;
 const EVALUATION_INTERVAL: u32 = 15;
 /// How soon after its start an incident must page.
 const PAGE_WITHIN: u32 = 5 * MINUTE;
-/// Checks end this long before a phase of the recording does, because a scrape may already show the next phase.
+/// Checks stop this many seconds before the end of each phase (healthy, incident, recovered), because a scrape may
+/// already show the next phase.
 const SCRAPE_MARGIN: u32 = 30;
 
 /// When Prometheus scrapes a recording: first at `offset`, and then once per `interval`.
@@ -63,17 +64,17 @@ static RED_TILES: LazyLock<String> = LazyLock::new(|| {
     finish(script).ok().stdout.trim().to_owned()
 });
 
-/// What the alerts must do during a story.
+/// What the alerts must do during a test scenario.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Verdict {
-    /// The alert pages with this summary within [`PAGE_WITHIN`], and until the story ends. Other alerts may page
-    /// earlier, but then some page must fire without a gap.
+    /// `alert` pages with `summary` within [`PAGE_WITHIN`], and keeps firing until the scenario ends. Other alerts may
+    /// page earlier, but from then on at least one paging alert must be firing at all times.
     Pages { alert: &'static str, summary: &'static str },
-    /// Nothing pages, and this alert fires at the end of the story.
+    /// Nothing pages, and this alert fires at the end of the scenario.
     Warns(&'static str),
     /// No alert fires.
     Quiet,
-    /// Nothing pages. Warnings depend on how the user has adjusted the rules.
+    /// Nothing pages. Warnings are not checked, because they depend on how the user has adjusted the alert rules.
     NoPage,
 }
 
@@ -85,8 +86,9 @@ pub(crate) fn recommended_alerts() -> Vec<String> {
     code_spans(advice).map(str::to_owned).collect()
 }
 
-/// Checks the verdict for the `story`, which is a part of the recording. The service is judged twice: alone, and in a
-/// Prometheus that it shares with [`neighbours`] and whose ruler adds a label.
+/// Checks that the alerts behave as `verdict` says. `story` is the time range of the test scenario within `recording`.
+/// The rules are evaluated twice: on the recorded metrics alone, and as in a shared Prometheus, which also scrapes
+/// other services ([`neighbours`]) and adds a label to the result of each rule.
 pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32>, verdict: Verdict) {
     let end = recording.now();
     let mut queries = alert_checks(story, end, verdict);
@@ -103,8 +105,8 @@ pub(crate) fn assert_verdict(row: &str, recording: &Recording, story: &Range<u32
         })
     };
 
-    // Whether a crash loop pages depends on when Prometheus scrapes, so such a story is tested with both scrape
-    // intervals. For other stories, the longer interval suffices.
+    // Whether a crash loop pages depends on when Prometheus scrapes, so such a scenario is tested with both scrape
+    // intervals. For other scenarios, the longer interval suffices.
     let mut tests_alone = Vec::new();
     let has_exits = story.clone().any(|time| !recording.has_process("web-1", time));
     if has_exits && matches!(verdict, Verdict::Pages { .. }) {
@@ -163,7 +165,7 @@ fn not_firing(alert: &str) -> String {
     format!(r#"absent(ALERTS{{alertstate="firing", alertname="{alert}", table="{TABLE}"}})"#)
 }
 
-/// Checks that the alerts fire as the verdict says. A page must also be over at the `end` of the recording.
+/// Checks that the alerts fire as `verdict` says. Paging alerts must also have resolved by the `end` of the recording.
 fn alert_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
     let any_alert = format!(r#"ALERTS{{alertstate="firing", table!="{PAUSED_TABLE}"}}"#);
     let last_moment = story.end - SCRAPE_MARGIN;
@@ -190,7 +192,7 @@ fn alert_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
     }
 }
 
-/// The page that must fire after [`PAGE_WITHIN`], with all its labels and annotations, if the verdict has a page.
+/// For [`Verdict::Pages`], the alert that must be firing after [`PAGE_WITHIN`], with all its labels and annotations.
 fn expected_pages(story: &Range<u32>, verdict: Verdict) -> Vec<Value> {
     let Verdict::Pages { alert, summary } = verdict else { return Vec::new() };
 
@@ -206,7 +208,8 @@ fn expected_pages(story: &Range<u32>, verdict: Verdict) -> Vec<Value> {
     })]
 }
 
-/// Checks that no neighbour has an alert, except for the warning about the long pause of the paused neighbour.
+/// Checks that no alert fires for the other services in a shared Prometheus. `LeaderElectionPausedForLong` is allowed,
+/// because one of those services is paused on purpose.
 fn neighbour_checks(end: u32) -> [Value; 2] {
     let in_other_namespaces = format!(r#"ALERTS{{alertstate="firing", namespace!="{NAMESPACE}"}}"#);
     let of_other_tables =
@@ -214,8 +217,8 @@ fn neighbour_checks(end: u32) -> [Value; 2] {
     [in_other_namespaces, of_other_tables].map(|alerts| empty_at(end - SCRAPE_MARGIN, &ever(&alerts)))
 }
 
-/// Checks that a tile is red while a page fires. No tile may be red before or after a story that pages, or at any time
-/// in another story.
+/// Checks that some dashboard tile is red while a paging alert fires. No tile may be red before or after a scenario
+/// that pages, or at any time in a scenario that does not page.
 fn tile_checks(story: &Range<u32>, end: u32, verdict: Verdict) -> Vec<Value> {
     let red_tiles = RED_TILES.as_str();
     let last_moment = story.end - SCRAPE_MARGIN;

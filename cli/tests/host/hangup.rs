@@ -108,8 +108,8 @@ enum Closing {
     CloseUnderShell,
 }
 
-/// Each round tests each kind of [`Closing`] once, and the rounds alternate between the default and the portable guard.
-/// The environment variable `CLOSINGS` sets the total number of closings.
+/// Each round tests each kind of [`Closing`] once, and every second round passes `--portable-guard`. The environment
+/// variable `CLOSINGS` sets how many terminals the test closes in total.
 #[test]
 fn run_ends_in_both_orders_of_signal_and_close() {
     const ROUND: [Closing; 4] =

@@ -51,8 +51,8 @@ fn crash(container: Container) {
     outlive(&[container.pid()], || kill_process(container.pid(), Signal::KILL).unwrap());
 }
 
-/// Kills the command, then kills its container, and then stops a new container with `stop_signal`. Before each of these
-/// steps, calls `wait_for_work` with the expected fencing token. Returns the exit code of the new container.
+/// Kills the supervised command, then kills its container, and then stops a new container with `stop_signal`. Before
+/// each step, calls `wait_for_work` with the expected fencing token. Returns the exit code of the new container.
 #[track_caller]
 fn crash_twice_and_stop(image: &Image, arguments: &[&str], stop_signal: Signal, wait_for_work: impl Fn(u32)) -> i32 {
     let first = image.start(arguments);
@@ -80,7 +80,7 @@ fn prints_token(image: &Image) -> impl Fn(u32) {
     }
 }
 
-/// An image that has only the program, `sh` and `sleep`.
+/// An image that has only `dynamo-elector`, `sh` and `sleep`.
 fn image_with_shell() -> Image {
     let image = Image::new(Root::Busybox);
     image.build("ln -s busybox bin/sh && ln -s busybox bin/sleep");
@@ -228,7 +228,7 @@ fn nginx_behind_load_balancer() {
 fn todays_cron_arguments() -> String {
     let (_, arguments) = block("0 2 * * *").split_once("dynamo-elector ").unwrap();
 
-    // Cron removes the backslash, and its shell runs `date`.
+    // Like cron, unescape `\%`, and let a shell expand the call of `date` in the arguments.
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("echo {}", arguments.replace(r"\%", "%")));
     finish(shell).ok().stdout
@@ -244,7 +244,7 @@ fn cron_line_in_empty_root() {
     let today = todays_cron_arguments();
     let another_day = today.replace("--once 2", "--once 3");
 
-    // Neither a crash nor a stop marks the day as done.
+    // `--once` does not record today's job as done if a crash or SIGTERM interrupts the job.
     let first = start(&today);
     image.place.wait_for_line("bills", "1");
     let second = start(&today);

@@ -1,4 +1,5 @@
-//! A machine with systemd as its PID 1, in namespaces without a route to the host. `scripts/machine` creates it.
+//! A container that imitates a machine: systemd is its PID 1, and it has no network route to the host.
+//! `scripts/machine` creates it.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -47,7 +48,7 @@ pub(crate) struct Machine {
     host_state_at_boot: Vec<String>,
 }
 
-/// The kernel settings and mounts of the host that a faulty machine could change.
+/// The kernel settings and mounts of the host that a badly isolated [`Machine`] could change.
 fn host_state() -> Vec<String> {
     let read = |file: &str| std::fs::read_to_string(Path::new("/proc").join(file)).unwrap_or_default();
 
@@ -80,7 +81,7 @@ impl Machine {
         machine
     }
 
-    /// Boots a machine without our files. The machine lasts until the other end of `input` is closed.
+    /// Boots a machine without `dynamo-elector` or the test files. It runs until the other end of `input` is closed.
     fn boot_empty(name: &str, input: Stdio) -> Self {
         let host_state_at_boot = host_state();
 

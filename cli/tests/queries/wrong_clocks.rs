@@ -41,7 +41,7 @@ fn history_has_true_times_whatever_the_clocks_of_the_leaders() {
         assert_in_range("the gap after the term", term["no_leader_ms"].as_u64().unwrap(), ..MINUTE_MS);
     }
 
-    // The time of a pause is true too, whatever the clock of the operator.
+    // The stored time of a pause is correct even if the clock of the `pause` command is wrong.
     remote.step_clock(-300);
     run_with_stepped_clock(&remote, "pause e --yes").ok();
     let status = exact_json(&remote.place.run("status e --json"));
@@ -100,7 +100,7 @@ fn ages_of_a_leader_with_a_wrong_clock_are_true() {
             assert_lacks(table.run(line).ok().stdout, " min");
         }
 
-        // After the end of the lease, the last heartbeat is some seconds old.
+        // Once the killed leader's lease has expired, `status` must show that the last heartbeat is seconds old.
         drop(leader);
         wait_until("the end of the lease", || table.run("status e").code == exit::NO);
         let status = table.run("status e").ends_with(exit::NO).stdout;

@@ -1,4 +1,4 @@
-//! A sidecar that only serves clients is ready once the table has responded.
+//! A sidecar with `--for-clients` and no election of its own is ready once DynamoDB has responded.
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::cli::aws::Aws;

@@ -1,8 +1,8 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
-//! Each test uses the program and lists what it finds, one fact per line. The lists in `cli/tests/data/released` are
-//! the facts that these tests found in the [`RELEASES`]. A new release adds its lists from `target/tmp`, without the
-//! lines that depend on timing.
+//! Each test runs `dynamo-elector` and describes its interface as a list of one-line facts, such as a flag's name or a
+//! JSON field's type. `cli/tests/data/released` has the lists of the [`RELEASES`]. For a new release, add the lists
+//! that the tests write to `target/tmp`, without the lines that depend on timing.
 
 mod clients;
 mod cron;
@@ -31,7 +31,7 @@ fn releases_since(first: &str) -> &'static [&'static str] {
     &RELEASES[position..]
 }
 
-/// The facts that a test has found about the program of this build.
+/// This build's public interface as a test has observed it, with one line per flag, JSON field, metric and so on.
 #[derive(Default)]
 struct Facts(BTreeSet<String>);
 
@@ -40,7 +40,7 @@ impl Facts {
         self.0.insert(fact);
     }
 
-    /// Adds the path of each field, and the type of each value but `null`.
+    /// Records the path of each JSON field, and the type of each value but `null`.
     fn add_json(&mut self, path: &str, value: &Value) {
         match value {
             Value::Object(fields) => {
@@ -60,7 +60,7 @@ impl Facts {
         }
     }
 
-    /// Runs a command. Adds its exit status, and the fields of the JSON documents that it prints.
+    /// Runs a command. Records its exit status, and the fields of the JSON documents that it prints.
     fn add_command(&mut self, folder: &Path, line: &str) {
         let output = command(folder, line).output().unwrap();
 
@@ -72,7 +72,7 @@ impl Facts {
         }
     }
 
-    /// Sends a request. Adds the status of the response, and its fields if the body is JSON.
+    /// Sends a request. Records the status of the response, and its fields if the body is JSON.
     fn add_request(&mut self, server: &Server, request: &str) {
         let response = server.send(request, "").unwrap();
 
@@ -89,7 +89,7 @@ impl Facts {
         }
     }
 
-    /// Adds each metric with its type.
+    /// Records the name and type of each metric in `/metrics`.
     fn add_metrics(&mut self, server: &Server) {
         let metrics = server.get("/metrics").body;
         for name_and_type in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
@@ -97,8 +97,8 @@ impl Facts {
         }
     }
 
-    /// Waits until the program has run the script `sh variables NAME`. Adds the names of the variables that the program
-    /// has set for the script, and returns the variables.
+    /// Waits until `dynamo-elector` has run `sh variables NAME`, which saves its environment to `NAME.env`. Records the
+    /// names of the variables that `dynamo-elector` has set for that script, and returns the variables.
     fn add_variables(&mut self, folder: &Path, name: &str) -> BTreeMap<String, String> {
         let environment = wait_for(name, || std::fs::read_to_string(folder.join(format!("{name}.env"))).ok());
 
@@ -112,7 +112,8 @@ impl Facts {
         variables
     }
 
-    /// Adds the flags in the help of a command and of its subcommands. `verbs` is empty or ends with a blank.
+    /// Records the flags in the help of a command and of its subcommands. `verbs` names the command with a trailing
+    /// space, such as `"table "`, and is empty for the top level.
     fn add_help(&mut self, verbs: &str) {
         let output = program().args(verbs.split_whitespace()).arg("-h").output().unwrap();
         let help = String::from_utf8(output.stdout).unwrap();
@@ -134,8 +135,8 @@ impl Facts {
         }
     }
 
-    /// Adds the spellings of a flag, and its environment variable, default and possible values. `entry` is the flag's
-    /// help text, split into words.
+    /// Records the spellings of a flag, and its environment variable, default and possible values. `entry` is the
+    /// flag's help text, split into words.
     fn add_flag(&mut self, verbs: &str, entry: &[&str]) {
         // The variable, default and possible values are recorded under the flag's long spelling, which comes last.
         let mut name = "ARGUMENT";
@@ -154,7 +155,8 @@ impl Facts {
         }
     }
 
-    /// Checks that the test has found each fact of a released list. Also saves this build's list for the next release.
+    /// Checks that this build still has everything in the file `list`, which describes the interface of earlier
+    /// releases. Also saves this build's version of that file for the next release.
     #[track_caller]
     fn assert_has_released(&self, list: &str) {
         self.save(list);
@@ -165,14 +167,14 @@ impl Facts {
         assert!(missing.is_empty(), "released in {list}, and now gone or changed: {missing:#?}");
     }
 
-    /// Whether this build has the fact `released`. A field that was `null` in the release may now have any value, so a
-    /// fact also matches if it appends a type, a field or an array element to `released`.
+    /// Whether this build still has `released`, such as a flag or JSON field of an earlier release. A field that was
+    /// `null` may now have any value, so a line also matches if it appends a type, a field or an array element.
     fn has(&self, released: &str) -> bool {
         let mut continuations = self.0.iter().filter_map(|fact| fact.strip_prefix(released));
         continuations.any(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
     }
 
-    /// Writes the facts to `target/tmp`. A global flag is listed once, and not again for each verb.
+    /// Writes the recorded lines to `target/tmp/{list}`. A global flag is listed once, and not again per subcommand.
     fn save(&self, list: &str) {
         let mut text = String::new();
         for fact in &self.0 {
@@ -186,7 +188,7 @@ impl Facts {
     }
 }
 
-/// The folder with the released lists and crontabs.
+/// The folder with the interface descriptions and crontabs of earlier releases.
 fn released_data() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released")
 }
@@ -205,7 +207,7 @@ fn json_output(folder: &Path, line: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}, {output:?}"))
 }
 
-/// A folder with the table of a release, and with the script `variables`, which saves its environment.
+/// A folder with a table that `release` has written, and with the script `variables`, which saves its environment.
 fn stored_table(release: &str) -> Place {
     let place = Place::new();
     let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/data/released/{release}.db"));
@@ -247,7 +249,7 @@ fn released_flags_exist() {
     facts.add_help("");
     facts.assert_has_released("flags.txt");
 
-    // The help of a verb leaves out some global flags, but the verb must accept them.
+    // The help of a subcommand leaves out some global flags, but the subcommand must accept them.
     let released = include_str!("../data/released/flags.txt");
     let global_flags = released.lines().filter(|line| line.starts_with("--") && !line.contains(' '));
     for flag in global_flags.filter(|flag| *flag != "--version") {

@@ -1,4 +1,4 @@
-//! The log uses the command line's terms instead of the library's. With `--log-format json`, every line is JSON.
+//! The log names command-line options instead of the library's API. With `--log-format json`, every line is JSON.
 
 use std::process::Command;
 
@@ -52,8 +52,8 @@ fn json_log_has_no_plain_line() {
     assert_eq!(elected["name"], "e");
     assert_eq!(elected["token"], 1);
 
-    // The guard also logs JSON when it cleans up after a killed supervisor. The `2` at the end of the expected text is
-    // the first digit of a timestamp.
+    // The guard process, which stops the command if `run` is killed, logs JSON too. The `2` at the end of the expected
+    // text is the first digit of a timestamp.
     wait_until("the guard and the command", || descendants(run.pid()).len() == 2);
     run.signal(Signal::KILL);
     place.wait_for_line("output", "killed process had stopped its command by 2");
@@ -137,7 +137,7 @@ fn log_of_a_loss_has_its_cause_and_the_end_of_the_command() {
     remote.rule(|_| Fate::RequestLost);
 
     assert_contains(place.wait_for_line("output", "the lead is lost"), "last error: ");
-    // On a busy host, the guard may kill the command before the supervisor has stopped it.
+    // On a busy host, `run` may be so slow to stop the command that its watchdog (the guard process) kills it first.
     let is_end = |line: &String| line.contains("the command has stopped") || line.contains("the guard killed");
     wait_until("the end of the command", || place.lines("output").iter().any(is_end));
 }

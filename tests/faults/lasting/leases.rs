@@ -23,7 +23,7 @@ const LEASE_SOCKETS: usize = 800;
 /// Up to this number of leases, each lease can have two writes in flight.
 const MAX_LEASES_WITH_TWO_WRITES: u64 = 384;
 
-/// The round trip before and after the fault of a test.
+/// The round-trip time to the table while no fault is injected, in milliseconds.
 const HEALTHY_ROUND_TRIP: u64 = 10;
 
 /// A tenth of a real partition's capacity, so that the tests need a tenth of the requests.
@@ -99,8 +99,9 @@ impl Holder {
         requests as f64 / (heartbeats * locks_and_election) as f64
     }
 
-    /// Ends the fault and waits for one lease duration. Then checks that each heartbeat takes one request again, and
-    /// that no valid lock is at risk. Also checks that the sockets have stayed within their limit throughout the test.
+    /// Restores the network and waits for one lease duration. Then checks that each heartbeat takes one request again,
+    /// and that no valid lock has a failed or overdue heartbeat. Also checks that the client has never had more than
+    /// [`LEASE_SOCKETS`] sockets open.
     async fn assert_recovers(&self) {
         self.set_round_trip(HEALTHY_ROUND_TRIP);
         let valid_locks = self.valid_locks();
@@ -133,7 +134,7 @@ fn assert_locks_survive_round_trip(locks: u64, round_trip: u64) {
 }
 
 /// Returns a round trip just below [`stated_bound`] for this many locks and one election. The margin allows for delays
-/// in timers and the engine.
+/// in timers and in the embedded table.
 fn nearly_stated_bound(locks: u64) -> u64 {
     stated_bound(locks + 1) - 30
 }
@@ -263,8 +264,8 @@ async fn locks_change_hands_beside_many_slow_heartbeats() {
     holder.assert_keeps_all_leases();
 }
 
-/// The heartbeats of 100 leases need 40 writes per second. The other 60 writes are enough for 30 turns per second, but
-/// 300 callers per second arrive, for 20 seconds.
+/// The heartbeats of 100 leases need 40 of the partition's 100 writes per second. The other 60 are enough to acquire
+/// and release 30 locks per second, but callers ask for 300 locks per second, for 20 seconds.
 #[test]
 fn claims_leave_the_capacity_of_a_partition_to_heartbeats() {
     const POSSIBLE_TURNS: usize = 30 * 20;

@@ -254,9 +254,10 @@ async fn peak_per_member_in_restart(members: usize) -> f64 {
     peak as f64 / members as f64
 }
 
-/// The first second is the busiest, because a new member reads the slots of all dead owners until three other new
-/// members share that work (G8). Each join is a conditional write of the one map, so only a few dozen members can join
-/// in that second, however many have started. From that size on, the peak is proportional to the size of the fleet.
+/// The first second after the restart is the busiest, because a new member reads the lease records of all dead shard
+/// owners until three other new members share those reads (G8). Each join is a conditional write of the shard map, so
+/// only a few dozen members can join in that second, however many have started. In larger fleets, the peak request rate
+/// is therefore proportional to the number of members.
 #[test]
 fn requests_of_a_restarting_fleet_grow_with_its_size() {
     // This fleet size is the baseline. In a smaller fleet all members join within the first second, so the requests per

@@ -20,7 +20,7 @@ impl Evidence {
     pub(crate) fn read(folder: &Path, processes: &[Process], faults: Vec<InjectedFault>, effects: Vec<Effect>) -> Self {
         let mut evidence = Self { faults, effects, ..Self::default() };
         for process in processes {
-            // A process that was killed before it began has no journal.
+            // The files are missing if the process was killed before it created them.
             let text = |extension| std::fs::read_to_string(process.file(folder, extension)).unwrap_or_default();
             evidence.beliefs.extend(parse_beliefs(&text("beliefs"), *process));
             evidence.events.insert(*process, parse_events(&text("events")));

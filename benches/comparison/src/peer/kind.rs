@@ -1,4 +1,4 @@
-//! The clients of the comparison, and how to start their drivers.
+//! The lock clients to compare, and how to start a process for each.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,10 +16,10 @@ pub(crate) const LOCKS: Table = Table { name: "locks", expiry_attribute: None };
 /// The table of dynamodb-lease, which requires a time to live.
 pub(crate) const LEASES: Table = Table { name: "leases", expiry_attribute: Some("lease_expiry") };
 
-/// Which default setting of the lock client the driver overrides.
+/// Which default setting of the lock client the benchmark overrides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tuning {
-    /// The driver replaces no default.
+    /// The client keeps all its defaults.
     Default,
     /// The SDK's attempt timeout is a tenth of the lease, because dynamo-elector sends another attempt after that time.
     Timeouts,
@@ -31,21 +31,21 @@ pub(crate) enum Tuning {
 #[derive(Debug, Clone)]
 pub(crate) struct Kind {
     pub(crate) name: String,
-    /// The driver's program and its arguments.
+    /// The executable that runs the client, followed by its arguments.
     pub(crate) command: Vec<String>,
     pub(crate) table: String,
     pub(crate) tuning: Tuning,
-    /// Whether the client is this crate, for which some scenarios have more repetitions.
+    /// Whether the client is dynamo-elector, for which some scenarios have more repetitions.
     pub(crate) is_this_crate: bool,
     /// The scenarios that the client runs. An empty list stands for all scenarios.
     only: &'static [Scenario],
-    /// The scenarios that the client skips, because another kind covers them.
+    /// The scenarios that the client skips, because another `Kind` measures them for the same library.
     without: &'static [Scenario],
-    /// `None` if the driver needs no build of its own.
+    /// `None` if the client's executable needs no separate build.
     build: Option<Build>,
 }
 
-/// A driver that the user builds before a run.
+/// The executable of a third-party client, which the user must build before running the benchmark.
 #[derive(Debug, Clone)]
 struct Build {
     file: PathBuf,
@@ -63,8 +63,8 @@ impl Kind {
     /// the environment variable `BENCH_PEER` adds as `name=command`.
     pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
         // The elector skips the scenarios in which workers take turns, because those apply only to locks. Electors and
-        // locks renew their leases with the same keeper, so each scenario that measures processor time runs with only
-        // one of the two.
+        // locks renew their leases with the same code, so each scenario that measures processor time runs with only one
+        // of the two.
         let elector = Self {
             without: &[Loops, Crowds, Contention, Overload, Holds, Many, Ladder],
             ..Self::this_crate("elector")?
@@ -110,7 +110,7 @@ impl Kind {
         Self { build: Some(build), ..Self::new("dynamodb-lock-client", command) }
     }
 
-    /// The crate dynamodb-lease, whose driver is built with the same Cargo profile as this program.
+    /// The crate dynamodb-lease. The executable that wraps it is built with the same Cargo profile as this program.
     fn dynamodb_lease() -> anyhow::Result<Self> {
         let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers/dynamodb-lease/target");
         let driver = target.join(profile()?).join("comparison-peer-dynamodb-lease");
@@ -141,7 +141,7 @@ impl Kind {
         (self.only.is_empty() || self.only.contains(&scenario)) && !self.without.contains(&scenario)
     }
 
-    /// The instructions for building the driver, if the driver's file is missing.
+    /// The instructions for building the client's executable, if that file is missing.
     pub(crate) fn missing_build(&self) -> Option<&'static str> {
         self.build.as_ref().filter(|build| !build.file.exists()).map(|build| build.instructions)
     }

@@ -12,7 +12,7 @@ use crate::peer::{Event, Kind, LeaseSettings, Peer};
 use crate::statistics::seconds;
 
 const KEY: &str = "followed";
-/// The time that a driver has to start all its followers.
+/// The time that the measured process has to start all its followers.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub(crate) struct Measurement {
     pub(crate) stopped: Vec<String>,
 }
 
-/// The usage at one number of locks or followers.
+/// The resources that one process uses with `count` held locks or followers.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Point {
     pub(crate) count: usize,

@@ -24,7 +24,8 @@ pub(crate) async fn start_holder(
     Ok(peer)
 }
 
-/// Starts a client that waits for `key`. Returns the client, and a mark that precedes the client's `Acquired` event.
+/// Starts a client that waits for `key`. Returns the client, and a position in the client's event list that precedes
+/// the `Acquired` event.
 pub(crate) async fn start_follower(
     kind: &Kind,
     network: &Network,
@@ -36,7 +37,7 @@ pub(crate) async fn start_follower(
     Ok((peer, mark))
 }
 
-/// Makes a client wait for `keys`, and returns the mark before the client's acquisitions.
+/// Makes a client wait for `keys`. Returns a position in the client's event list that precedes the `Acquired` events.
 ///
 /// The function returns 3.5 to 4.5 heartbeats after the client has read all keys, so that the scenario's next step
 /// happens at a random phase of the client's polling.
@@ -63,7 +64,7 @@ pub(crate) async fn follow(peer: &Peer, settings: LeaseSettings, keys: &[String]
     Ok(mark)
 }
 
-/// The times at which the engine applied the two writes between which a lock changed its holder.
+/// The times at which the table applied the two writes between which a lock changed its holder.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Takeover {
     /// The old holder's last write: a heartbeat or the release.
@@ -122,7 +123,7 @@ mod tests {
         let takeover = |clients: &[usize]| Takeover::in_log(&log_of_writes(clients), KEY, OLD, NEW);
 
         assert_eq!(takeover(&[OLD, OLD, NEW, NEW]), Some(Takeover { last_write: 2, first_write: 3 }));
-        // An earlier write of the successor does not count.
+        // `in_log` ignores a write of the new holder that precedes the old holder's last write.
         assert_eq!(takeover(&[NEW, OLD, OLD, NEW, NEW]), Some(Takeover { last_write: 3, first_write: 4 }));
         assert_eq!(takeover(&[OLD, OLD]), None);
         assert_eq!(takeover(&[NEW, NEW]), None);

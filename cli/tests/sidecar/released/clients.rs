@@ -1,11 +1,11 @@
-//! The paths and metrics of `serve --for-clients`. Users copy the clients into their projects, so old clients stay in
-//! use.
+//! The released HTTP paths and metrics of `serve --for-clients` still work. Users copy the source of the sidecar's
+//! client libraries into their projects, so old versions stay in use.
 
 use dynamo_elector_rig::cli::{Place, Server, wait_until};
 
 use super::Facts;
 
-/// Takes a lease, and adds the status and fields of the response. Returns the path of the lease.
+/// Takes a lease, and adds the status and fields of the response to `facts`. Returns the URL path of the lease.
 #[track_caller]
 fn take_lease(facts: &mut Facts, server: &Server, path: &str) -> String {
     let response = server.post(path);
@@ -28,7 +28,7 @@ fn released_routes_for_clients_work() {
     for (kind, name, release_query) in [("locks", "customer/7", ""), ("terms", "billing", "?failed=true")] {
         let lease = take_lease(&mut facts, server, &format!("/v1/{kind}?name={name}&wait=15s&ttl=1m"));
 
-        // The sidecar refuses a name that is held, a name that it does not offer, and a request without a name.
+        // The sidecar refuses a name that is held, a name that `--for-clients` does not allow, and a missing name.
         for query in [&format!("name={name}"), "name=forbidden", "wait=1"] {
             facts.add_request(server, &format!("POST /v1/{kind}?{query}"));
         }
@@ -46,7 +46,7 @@ fn released_routes_for_clients_work() {
         }
     }
 
-    // Nobody renews the slot, so its lease expires after a second.
+    // The test does not renew this semaphore permit, so its lease expires after a second.
     take_lease(&mut facts, server, "/v1/locks?name=billing&slots=2&wait=15&ttl=1");
     take_lease(&mut facts, server, "/v1/locks?name=customer/8&wait=15&ttl=1m&settle=1s");
     let one_expiry = r#"sidecar_client_failures_total{kind="expired"} 1"#;

@@ -31,7 +31,7 @@ impl Call {
 /// A function that may change a request, and returns whether the request is allowed.
 type Rule = Box<dyn Fn(&mut Call) -> bool + Send>;
 
-/// A function that returns the error code with which a request fails, or `None` if the engine should serve the request.
+/// A function that returns the error code with which a request fails, or `None` to serve the request normally.
 type Failure = Box<dyn Fn(&Call) -> Option<&'static str> + Send>;
 
 struct Service {
@@ -96,7 +96,7 @@ impl Aws {
         self.server.set_faults(Faults { cut: is_silent, ..Faults::default() });
     }
 
-    /// Passes the body of each response of the engine through `edit`.
+    /// Passes the body of each response from the embedded table through `edit`.
     pub fn edit_responses(&self, edit: fn(String) -> String) {
         *self.service.edit.lock().unwrap() = edit;
     }
@@ -175,7 +175,7 @@ impl Service {
             return dynamodb_error(code);
         }
 
-        // The rule may have changed the body.
+        // `self.rule` may have changed `call.body`.
         request.body = call.body.to_string().into();
         let mut response = request.dispatch(self.engine.clone()).await;
 

@@ -11,8 +11,8 @@ use super::process::program;
 use crate::clock::wall_clock;
 use crate::server::{Request, Response, Server};
 
-/// The C source of a library for `LD_PRELOAD` that shifts the wall clock of one process. The target of the symbolic
-/// link `clock` is the shift in seconds. The host's clock does not change.
+/// The C source of a library for `LD_PRELOAD` that shifts the wall clock of one process. The library reads the shift in
+/// seconds from the symbolic link `clock`, whose target is a number. The host's clock does not change.
 const STEPPED_CLOCK: &str = r#"
 #ifdef __linux__
 #define _GNU_SOURCE
@@ -40,11 +40,11 @@ pub enum Fate {
 
 type Rule = Box<dyn FnMut(&Request) -> Fate + Send>;
 
-/// A server for the table of a place. Like DynamoDB, the server sends its time in the `date` header of each response.
+/// Serves a test's table file over HTTP. Like DynamoDB, it sends its time in the `date` header of each response.
 pub struct Remote {
     server: Server,
     rule: Arc<Mutex<Rule>>,
-    /// The commands of this place use the table directly, without faults.
+    /// The test's folder. Commands started through `place` open the table file directly, without faults.
     pub place: Place,
 }
 
@@ -89,7 +89,7 @@ impl Remote {
     }
 }
 
-/// Builds `clock.so` in the folder of the place.
+/// Compiles [`STEPPED_CLOCK`] to `clock.so` in the test's folder.
 fn compile_stepped_clock(place: &Place) {
     place.write("clock.c", STEPPED_CLOCK);
     let define_link = format!(r#"-DLINK="{}""#, place.path().join("clock").display());

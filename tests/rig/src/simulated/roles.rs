@@ -61,7 +61,7 @@ impl Role {
 
     pub(super) fn check_for(&self, caller: Caller, client: &Faults) {
         let mut sent = sent(client);
-        // The fixture creates the table through the client. In production that is the administrator's task.
+        // Test setup creates the table through `client`. In production an administrator does that, with another role.
         sent.retain(|request| request.action != "CreateTable");
 
         // The suffix of a key, such as `#fence`, is kept, because policies grant each suffix separately.
@@ -75,7 +75,7 @@ impl Role {
         assert_granted(&Policy::all(self.policies), &sent, caller);
     }
 
-    /// Checks that the policies allow all requests of the role's scenario, and that the scenario needs every grant.
+    /// Checks that the role's policies allow all requests that `clients` have sent, and grant nothing else.
     #[track_caller]
     pub fn check_scenario(&self, clients: &[Faults]) {
         // The pattern `reports/*` is narrowed to one lock's key, because the wildcard would also match that lock's
@@ -98,7 +98,7 @@ impl Role {
     }
 }
 
-/// Policies as `table policy` prints them, for a server that enforces them.
+/// IAM policies as `dynamo-elector table policy` prints them, for a DynamoDB mock to enforce.
 #[derive(Debug, Clone)]
 pub struct Iam(Policy);
 
