@@ -10,6 +10,7 @@ use crate::recipes::{arguments, block_of};
 
 const RUN_PAGE: &str = include_str!("../../../docs/run.md");
 const CRON_PAGE: &str = include_str!("../../../docs/cron.md");
+const DEPLOY_PAGE: &str = include_str!("../../../docs/deploy.md");
 const SHARDS_PAGE: &str = include_str!("../../../docs/shards.md");
 
 /// An example worker in `docs/run.md`. The tests replace the worker's `sleep` statement with the code in `step`.
@@ -124,6 +125,45 @@ async fn wait_before_a_migration_ends_only_when_it_sees_no_run() {
 }
 
 #[test]
+fn cancelled_job_of_the_first_crontab_finishes_its_step() {
+    // Only the first run works. It repeats a step in a child process until it gets SIGTERM.
+    const BILL: &str = "mkdir first-run || exit 0
+        stopping=false
+        trap 'stopping=true' TERM
+        echo > begun
+        until $stopping; do sleep 2.5; status=$?; done
+        echo $status > status-of-last-step";
+    let place = Place::with_table();
+    place.write("bill", BILL);
+    let crontab = block_of(CRON_PAGE, "name=billing");
+    place.write("crontab", &crontab.replace("0 2 * * *", "@every 1s").replace("/opt/bill", "sh bill"));
+    let _leader = place.logged(place.command("cron nightly-billing crontab"));
+    place.wait_for_line("begun", "");
+
+    place.run("jobs nightly-billing cancel billing").ok();
+
+    assert_eq!(place.wait_for_line("status-of-last-step", ""), "0");
+}
+
+#[test]
+fn deploy_commands_stop_at_the_first_failure() {
+    let push = block_of(DEPLOY_PAGE, "docker login");
+    // This block is indented, because it is part of a list.
+    let apply = DEPLOY_PAGE.split("```").find(|block| block.contains("kubernetes.yaml | kubectl apply")).unwrap();
+    let apply = apply.strip_prefix("sh").unwrap();
+
+    for (recipe, failing_verb) in [(push, "login"), (push, "tag"), (push, "push"), (apply, "apply")] {
+        let place = Place::new();
+        let stub = format!("{{ echo $1 >> verbs; test $1 != {failing_verb} || return 2; }}");
+        let stubs = format!("aws() {{ true; }}\ndocker() {stub}\nkubectl() {stub}");
+
+        run_script(&place, &format!("{stubs}\n{recipe}")).ends_with(2);
+
+        assert_no_verb_follows(&place, failing_verb);
+    }
+}
+
+#[test]
 fn failure_hook_posts_only_a_complete_message() {
     let place = Place::new();
     let recipe = block_of(CRON_PAGE, "# notify.sh");
@@ -155,8 +195,14 @@ fn changes_of_shards_stop_at_the_first_failure() {
 
         run_script(&place, &format!("{stub}\n{recipe}")).ends_with(2);
 
-        let verbs = place.lines("verbs");
-        let first_failure = verbs.iter().position(|verb| verb == failing_verb);
-        assert_eq!(first_failure, Some(verbs.len() - 1), "after `{failing_verb}` has failed: {verbs:?}");
+        assert_no_verb_follows(&place, failing_verb);
     }
+}
+
+/// The stubs of commands append their first argument to the file `verbs`.
+#[track_caller]
+fn assert_no_verb_follows(place: &Place, failing_verb: &str) {
+    let verbs = place.lines("verbs");
+    let first_failure = verbs.iter().position(|verb| verb == failing_verb);
+    assert_eq!(first_failure, Some(verbs.len() - 1), "after `{failing_verb}` has failed: {verbs:?}");
 }

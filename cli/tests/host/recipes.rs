@@ -203,7 +203,7 @@ fn nginx_behind_load_balancer() {
     // The hook removes the socket that a killed nginx leaves behind.
     let line = block("nginx -g").replace(" :4040", " 127.0.0.1:0 --on-elected 'rm -f socket'");
     // The test replaces the recipe's health check, because that check would connect to port 80 of this host.
-    let line = line.replace("curl -fsS http://127.0.0.1/", "test -S socket");
+    let line = line.replace("curl -fsSo /dev/null http://127.0.0.1/", "test -S socket");
     assert!(!line.contains("curl"), "{line}");
     let line = format!("{line} -p . -c nginx.conf -e stderr");
     let wait_for_both_servers = |token| {
