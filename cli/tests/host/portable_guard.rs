@@ -109,7 +109,7 @@ fn leftovers_in_the_own_group_of_the_command_die_before_the_release() {
     let job = format!("({STUBBORN}) & until test -e log; do sleep 0.01; done");
     assert_own_group_dies_before_next_holder(&job, "100ms", |_, _| {});
 
-    // The guard is killed while it waits for such a background process.
+    // The guard process, which supervises the job, is killed while it waits for such a background process.
     let job = format!("(sleep 0.5; {STUBBORN}) &");
     assert_own_group_dies_before_next_holder(&job, "1h", kill_guard);
 }
