@@ -113,12 +113,16 @@ fn loss_that_the_keeper_thread_notices_late_is_logged_as_a_loss() {
     let place = Place::new();
     let supervisor = place.logged(place.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
     place.wait_for_line("began", "");
+    let guard_and_command = descendants(supervisor.pid());
 
     // `strace` blocks the thread that renews the lease in its next system call.
     let mut strace = Command::new("strace");
     strace.args(["-q", "-o", "/dev/null", "-p", &keeper_thread(&supervisor), "-e", "inject=all:delay_enter=600s"]);
     let strace = Running::start(strace);
-    wait_until("the end of the command", || descendants(supervisor.pid()).is_empty());
+
+    // A zombie counts as dead. If the guard exits after the lease's hard deadline, the elector no longer polls the work
+    // that would reap the guard, and drops that work only when the blocked thread resumes.
+    outlive(&guard_and_command, || {});
     std::thread::sleep(Duration::from_millis(200));
     strace.signal(Signal::TERM);
 
