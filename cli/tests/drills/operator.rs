@@ -55,8 +55,7 @@ pub(crate) fn code_spans(text: &str) -> impl Iterator<Item = &str> {
 pub(crate) fn commands_in(section: &str) -> Vec<String> {
     let section = section.replace("\\\n", "");
     let blocks = section.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap());
-    let without_comments = blocks.flat_map(str::lines).map(|line| line.split("  # ").next().unwrap().trim());
-    let in_blocks = without_comments.filter(|line| !line.is_empty());
+    let in_blocks = blocks.flat_map(str::lines).map(str::trim).filter(|line| !line.is_empty());
 
     let is_command = |span: &&str| INLINE_PREFIXES.iter().any(|prefix| span.starts_with(prefix));
     let in_sentences = code_spans(&section).filter(is_command);
