@@ -41,12 +41,13 @@ spec:
           args: [serve, --name, nightly-billing, --listen, ":4040", --api-token-file, /elector/token,
             --followers-poll, 250ms, --drain, 1s,
             --check, "/bin/busybox wget -q -Y off -O /dev/null http://127.0.0.1:8080/healthz"]
+          resources: { requests: { cpu: 100m } }   # and no CPU limit, because a starved leader loses its lease
           volumeMounts: [{ name: elector, mountPath: /elector, readOnly: true }]
           env:                              # `GET /` then names the leader's pod
             - { name: DYNAMO_ELECTOR_OWNER, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
           # Not /startupz: an outage of the table must neither restart this container nor hold up the pod.
           startupProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 1, failureThreshold: 150 }
-          livenessProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 5, failureThreshold: 3 }
+          livenessProbe: { httpGet: { path: /livez, port: 4040 }, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 3 }
           readinessProbe: { httpGet: { path: /readyz, port: 4040 }, periodSeconds: 2, failureThreshold: 2 }
       containers:
         - name: nightly-billing

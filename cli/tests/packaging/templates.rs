@@ -115,7 +115,8 @@ fn systemd(template: Template) -> Invocation {
     }
 }
 
-fn kubernetes(template: Template) -> Invocation {
+/// The specification of a template's pod, with the patch of its variant.
+fn kubernetes_pod(template: Template) -> Value {
     let file = if template == Template::Sidecar { "kubernetes-sidecar.yaml" } else { "kubernetes.yaml" };
     let objects = parse_yaml(&read(&format!("packaging/{file}")));
     let mut deployment = objects.into_iter().find(|object| object["kind"] == "Deployment").unwrap();
@@ -127,14 +128,25 @@ fn kubernetes(template: Template) -> Invocation {
             *deployment.pointer_mut(change["path"].as_str().unwrap()).unwrap() = change["value"].clone();
         }
     }
+    deployment["spec"]["template"]["spec"].take()
+}
 
-    let pod = &deployment["spec"]["template"]["spec"];
+/// The container of a pod that runs `dynamo-elector`, and the arguments that it passes.
+fn elector_container(pod: &Value) -> (&Value, Vec<String>) {
     let mut containers = ["initContainers", "containers"].into_iter().flat_map(|list| pod[list].as_array().unwrap());
-    let arguments = containers
-        .find_map(|container| elector_arguments(&container["image"], &container["command"], &container["args"]));
+    let found = containers.find_map(|container| {
+        let arguments = elector_arguments(&container["image"], &container["command"], &container["args"])?;
+        Some((container, arguments))
+    });
+    found.unwrap()
+}
+
+fn kubernetes(template: Template) -> Invocation {
+    let pod = kubernetes_pod(template);
+    let (_, arguments) = elector_container(&pod);
     Invocation {
         source: format!("Kubernetes {}", template.name()),
-        arguments: arguments.unwrap(),
+        arguments,
         grace_period: Duration::from_secs(pod["terminationGracePeriodSeconds"].as_u64().unwrap()),
     }
 }
@@ -231,5 +243,18 @@ fn ecs_checks_liveness() {
         let health_check = strings(&read_json(file)["containerDefinitions"][0]["healthCheck"]["command"]);
         let url = health_check.last().unwrap();
         assert!(url.ends_with("/livez"), "{file} checks {url}");
+    }
+}
+
+#[test]
+fn kubernetes_neither_starves_nor_restarts_a_busy_leader() {
+    for template in Template::ALL {
+        let _case = case!(template);
+        let pod = kubernetes_pod(template);
+        let (container, _) = elector_container(&pod);
+
+        assert_eq!(container["resources"]["requests"]["cpu"], "100m");
+        assert_eq!(container["resources"]["limits"]["cpu"], Value::Null);
+        assert_eq!(container["livenessProbe"]["timeoutSeconds"], 5);
     }
 }
