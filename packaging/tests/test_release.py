@@ -238,6 +238,21 @@ class Release(unittest.TestCase):
 
         self.assertEqual(list(cache.glob("dynamo-elector/tools/*/installed")), [])
 
+    def test_build_refuses_an_old_python_before_it_compiles(self):
+        tools = self.folder / "tools"
+        tools.mkdir()
+        (tools / "rustup").write_text("#!/bin/sh\necho the compilation begins >&2; exit 1\n")
+        (tools / "rustup").chmod(0o755)
+        self.variables |= {"PATH": f"{tools}:{self.variables['PATH']}", "PYTHONPATH": str(tools)}
+
+        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 9, 18)")
+        refused = self.script(ROOT / "packaging/build")
+        self.fails(refused, "needs Python 3.10 or later")
+        self.assertNotIn("the compilation begins", refused.stdout)
+
+        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 10)")
+        self.fails(self.script(ROOT / "packaging/build"), "the compilation begins")
+
     def test_version_must_suit_all_registries(self):
         before = self.passes(self.script("version"))
         for version in ["v0.2.0", "0.2", "0.2.0-1", "0.2.0-rc1", "0.2.0-nightly.1", "0.2.0+build", "0.02.0", ""]:
