@@ -22,8 +22,9 @@ use serde_json::Value;
 
 /// The commits of the releases that include the command-line program, the oldest first. `tests/data/released` has a
 /// table that each release has written.
-const RELEASES: &[&str] =
-    &["1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f"];
+const RELEASES: &[&str] = &[
+    "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f", "1bb7a936",
+];
 
 /// The release `first` and all later releases.
 fn releases_since(first: &str) -> &'static [&'static str] {
