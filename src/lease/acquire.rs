@@ -24,7 +24,8 @@ use crate::error::{Error, ErrorKind};
 use crate::panics::catch_panic;
 use crate::protocol::{
     Campaign, CampaignStep, Choice, ClaimFailure, ClaimStep, Client, Conditions, Consistency, Failure, Holder,
-    Instruction, Moment, Rank, Reentry, RequestError, SentAt, TakeBackReason, Urgency, Version, Write, WriteKind,
+    Instruction, Moment, Rank, Reentry, ReleaseOutcome, RequestError, SentAt, TakeBackReason, Urgency, Version, Write,
+    WriteKind,
 };
 use crate::store::{Instruct, LeaseFormat, LockRecord, PastTerm, RecordFields, StoredItem, Use};
 
@@ -633,7 +634,13 @@ impl<'a> Acquisition<'a> {
                     self.report(LeaseEvent::Claimed { outcome: "refused" });
                     return ClaimEnd::TryAgain;
                 }
-                ClaimStep::TryAgain => return ClaimEnd::TryAgain,
+                ClaimStep::TryAgain => {
+                    // The release that takes a claim back overwrites the previous term, even if the claim never arrived.
+                    if driver.outcome() == Some(ReleaseOutcome::Released) {
+                        self.record_last_term();
+                    }
+                    return ClaimEnd::TryAgain;
+                }
                 ClaimStep::Over => return ClaimEnd::Over,
             }
         }
@@ -666,8 +673,8 @@ impl<'a> Acquisition<'a> {
         self.input(|campaign, client| campaign.sealed(result, client));
     }
 
-    /// Adds the previous term to the history. Call this once the claim is applied, even if it may still be taken back,
-    /// because the claim has overwritten that term in the record.
+    /// Adds the previous term to the history. Call this once the claim or its release is applied, even if this
+    /// candidate never leads, because either write has overwritten that term in the record.
     fn record_last_term(&mut self) {
         if let Some(term) = self.last_term.take() {
             record_in_background(&self.context, &self.request.key, term, &self.request.observer);

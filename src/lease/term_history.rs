@@ -1,4 +1,5 @@
-//! The history of an election: each leader records the previous term, in the background.
+//! The history of an election: the candidate that overwrites a term in the record adds that term to the history, in the
+//! background. That candidate is usually the next leader.
 //!
 //! No decision depends on the history. A leader leaves an unreadable or newer item unchanged. If the leader is killed
 //! before its write, the term before its own is missing.

@@ -39,8 +39,9 @@ impl LockClient {
     /// that have crashed. [`get`](Self::get) shows the present leader.
     ///
     /// The history has up to 50 terms, and fewer if names are long. A term is missing if the next leader's term ended
-    /// almost immediately, or if that leader could not write the history. Locks have no history: for a lock, the result
-    /// describes its last release.
+    /// almost immediately, or if that leader could not write the history. A term can also be missing after an outage in
+    /// which DynamoDB applied writes without responding, or if a candidate stopped while its claim was open. Locks have
+    /// no history: for a lock, the result describes its last release.
     ///
     /// Reads two records, strongly consistent.
     ///

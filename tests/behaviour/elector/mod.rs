@@ -12,6 +12,7 @@ mod end_reasons;
 pub(crate) mod guide_recipes;
 mod handoff;
 mod history;
+mod history_after_outage;
 mod partial_handles;
 mod run_until;
 mod scripted_elections;
