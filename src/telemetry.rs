@@ -9,6 +9,8 @@ mod gauge_state;
 mod meter;
 mod progress;
 mod requests;
+#[cfg(test)]
+mod tests;
 mod trace;
 mod warnings;
 
@@ -166,8 +168,8 @@ impl Telemetry {
 
 /// Records events in the order in which they happened.
 ///
-/// If a recorder or subscriber panics, only the event at which it panicked is lost. The gauges are correct again after
-/// the next event at the latest.
+/// If a recorder or subscriber panics, only the event at which it panicked is lost. The next report of losses
+/// corrects the gauges. That report comes with the next event, unless events are waiting from before the last report.
 async fn record_events(
     mut events: mpsc::Receiver<Event>,
     progress: Arc<Progress>,
@@ -180,9 +182,21 @@ async fn record_events(
     let mut tracer = Tracer::new(Name::clone(&source.table));
     with_each_meter(&mut meters, Meter::register);
 
+    // A report of losses updates all gauges, which can take so long that the queue overflows again. So one event for
+    // each election and job is recorded between two reports. Only events that are already waiting count, so that the
+    // last report comes even if no further event is sent.
+    let mut events_until_report: usize = 0;
+
     while let Some(event) = events.recv().await {
         progress.begin();
-        let are_losses_reported = report_lost_events(&mut meters, &progress);
+
+        events_until_report = events_until_report.saturating_sub(1);
+        let mut are_losses_reported = true;
+        if events_until_report == 0 && progress.has_unreported() {
+            are_losses_reported = report_lost_events(&mut meters, &progress);
+            events_until_report = events.len().min(gauges.count_elections_and_jobs());
+        }
+
         let is_recorded = record_event(&event, &mut meters, &mut tracer);
         if !is_recorded {
             progress.add_lost(1);
@@ -194,10 +208,6 @@ async fn record_events(
 /// Counts and logs the lost events that are not reported yet. Returns `false` if a recorder or subscriber panicked.
 fn report_lost_events(meters: &mut [Meter], progress: &Progress) -> bool {
     let lost = progress.take_unreported();
-    if lost == 0 {
-        return true;
-    }
-
     let is_counted = with_each_meter(meters, |meter| meter.lost(lost));
     let is_logged = catch_panic(|| {
         tracing::warn!(lost, "events were dropped: a recorder or subscriber is too slow, or panicked");

@@ -31,6 +31,8 @@ pub(super) struct ElectionState {
     pub(super) draining: u32,
     pub(super) paused: u32,
     pub(super) operator_paused: u32,
+    /// The fencing token of the latest term that one of the candidates has won.
+    pub(super) fencing_token: Option<u64>,
 }
 
 impl ElectionState {
@@ -57,6 +59,7 @@ impl GaugeState {
             Event::Gauges { name, before, after } => {
                 self.change(name, |election| election.replace_gauges(*before, *after))
             }
+            Event::Elected { name, token, .. } => self.change(name, |election| election.fencing_token = Some(*token)),
             Event::Gone { name } => self.change(name, |election| {
                 election.candidates = election.candidates.saturating_sub(1);
             }),
@@ -130,6 +133,12 @@ impl GaugeState {
         let current = self.current();
         let jobs = current.jobs.iter().flat_map(|(name, jobs)| jobs.keys().map(move |job| (name, job)));
         jobs.map(|(name, job)| (Name::clone(name), Name::clone(job))).collect()
+    }
+
+    pub(super) fn count_elections_and_jobs(&self) -> usize {
+        let current = self.current();
+        let jobs: usize = current.jobs.values().map(BTreeMap::len).sum();
+        current.elections.len() + jobs
     }
 
     pub(super) fn locks_held(&self) -> u32 {

@@ -143,6 +143,12 @@ impl Meter {
             let gauge = || catalog::OPERATOR_PAUSED.gauge(labels, None);
             add_difference(&mut reported.operator_paused, state.operator_paused.min(1), gauge);
         }
+        if let Some(fencing_token) = state.fencing_token
+            && reported.fencing_token != state.fencing_token
+        {
+            set_fencing_token(labels, fencing_token);
+            reported.fencing_token = state.fencing_token;
+        }
 
         if current.is_none() {
             self.reported_elections.remove(name);
@@ -212,10 +218,9 @@ impl Meter {
             Event::Job { name, job, what } => count_job(MetricLabels { job: Some(job), ..labels(name) }, what),
             Event::Shards { name, what } => count_shards(MetricLabels { name: Some(name), ..client }, what),
             Event::Elected { name, token, .. } => {
-                if labels(name).name.is_some() {
-                    #[allow(clippy::cast_precision_loss, reason = "a gauge is a float; exact up to 2^53 terms")]
-                    catalog::FENCING_TOKEN.gauge(labels(name), None).set(*token as f64);
-                }
+                // A later term may have begun while this event waited. The state has no term if the elector is gone.
+                let latest = self.gauges.election(name).and_then(|election| election.fencing_token);
+                set_fencing_token(labels(name), latest.unwrap_or(*token));
                 catalog::TRANSITIONS.counter(labels(name), Some("leader")).increment(1);
             }
             Event::Ended { name, reason, length } => {
@@ -292,6 +297,13 @@ impl Meter {
             }
             LockEvent::Failed { renewal: false, .. } | LockEvent::Recovered => {}
         }
+    }
+}
+
+fn set_fencing_token(labels: MetricLabels<'_>, fencing_token: u64) {
+    if labels.name.is_some() {
+        #[allow(clippy::cast_precision_loss, reason = "a gauge is a float; exact up to 2^53 terms")]
+        catalog::FENCING_TOKEN.gauge(labels, None).set(fencing_token as f64);
     }
 }
 

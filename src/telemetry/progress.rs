@@ -38,6 +38,10 @@ impl Progress {
         self.unreported.fetch_add(events, Ordering::Relaxed);
     }
 
+    pub(super) fn has_unreported(&self) -> bool {
+        self.unreported.load(Ordering::Relaxed) > 0
+    }
+
     pub(super) fn take_unreported(&self) -> u64 {
         self.unreported.swap(0, Ordering::Relaxed)
     }
