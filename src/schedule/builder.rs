@@ -118,17 +118,26 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// As [`Elector::run_in_background`].
+    /// As [`Elector::run_in_background`]. If the elector has other work, such as `on_elected`, use [`lead`](Self::lead).
     pub fn start(&self) -> Result<ServiceHandle, Error> {
         let scheduler = Arc::clone(&self.scheduler);
-        self.elector.run_in_background(move |leadership| {
+        let started = self.elector.run_in_background(move |leadership| {
             let scheduler = Arc::clone(&scheduler);
             async move {
                 scheduler.lead(leadership.view()).await;
                 // Return the error of the ended term, because `Ok` would tell the elector that the work is finished.
                 Ok(leadership.ensure(Duration::ZERO)?)
             }
-        })
+        });
+
+        match started {
+            Err(error) if error.kind() == ErrorKind::Busy => Err(Error::new(
+                ErrorKind::Busy,
+                "this schedule's elector already campaigns or leads: to run the jobs beside other work, call \
+                 Schedule::lead in on_elected of a Service, instead of Schedule::run or start",
+            )),
+            started => started,
+        }
     }
 
     /// Runs the jobs concurrently with your other work, under a leadership of this schedule's elector. Returns when the

@@ -1,6 +1,7 @@
 //! How a schedule treats its input: cron expressions written for other schedulers, too many jobs, and long errors.
 
 use super::*;
+use crate::checks::assert_error;
 use crate::support::Lines;
 
 fn build(locks: &LockClient, jobs: impl IntoIterator<Item = Job>) -> Result<Schedule, dynamo_elector::Error> {
@@ -155,4 +156,14 @@ async fn error_of_a_run_is_reported_with_its_sources_and_truncated() {
 
     sleep(20_000).await;
     assert_eq!(status(&replica.schedule).await.last_failure, None, "a successful retry must clear the failure");
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_beside_callbacks_is_told_to_use_lead() {
+    let locks = scheduler().await;
+    let service = Elector::builder(&locks, "jobs").on_elected(|_| ready(Ok(()))).start().unwrap();
+    let job = Job::every("job", MINUTE).at_most_once();
+    let schedule = Schedule::builder(service.elector()).job(job, quick).build().unwrap();
+
+    assert_error(schedule.run().await, ErrorKind::Busy, "call Schedule::lead in on_elected");
 }
