@@ -37,7 +37,8 @@ pub(crate) fn of_signal(signal: i32) -> u8 {
 pub(crate) fn describe(code: u8) -> String {
     let signal = code.checked_sub(SIGNAL).and_then(|number| Signal::try_from(i32::from(number)).ok());
     match signal {
-        Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps for lack of memory)"),
+        // A job's record keeps 60 characters of its last failure, so this text must not grow beyond that.
+        Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps lack of memory or CPU time)"),
         Some(signal) => format!("exit code {code} ({signal})"),
         None => format!("exit code {code}"),
     }

@@ -141,7 +141,8 @@ impl Lock {
     }
 
     /// A [`CancellationToken`] that is cancelled when [`cancelled`](Self::cancelled) completes. If you cancel it
-    /// yourself, only the work that uses it stops.
+    /// yourself, only the work that uses it stops. It can fire late if many threads poll it, like
+    /// [`Leadership::token`](crate::Leadership::token).
     pub fn token(&self) -> CancellationToken {
         self.lease.state.cancellation_token().child_token()
     }
