@@ -4,11 +4,13 @@
 //!
 //! `just chaos 60` runs random faults for an hour. `CHAOS_SEED` repeats the faults of a run.
 //!
-//! A run fails if two leaders overlap, a stale write passes the fence, or an occurrence of a job starts twice.
+//! A run fails if two leaders overlap, a stale write passes the fence, or an occurrence of a job starts twice. It also
+//! fails if a job's record does not account for an occurrence, or shows a success for work that never began.
 
 mod checker;
 mod evidence;
 mod faults;
+mod job_records;
 mod jobs;
 mod journal;
 mod replica;
@@ -21,11 +23,12 @@ use std::time::Duration;
 
 use checker::Verdict;
 use dynamo_elector::Timing;
-use dynamo_elector_rig::checks::assert_in_range;
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
 use dynamo_elector_rig::clock::now;
 use evidence::Evidence;
 use faults::{Kind, Plan};
-use journal::nanos;
+use job_records::Outcome;
+use journal::{Event, nanos, parse_events};
 use run::Run;
 
 use crate::support::reserve_machine;
@@ -71,10 +74,11 @@ fn start_with_leader(folder: &Path, replicas: usize) -> Run {
 /// Checks everything that the run has recorded, in its journals and in the table.
 fn judge(run: &Run, folder: &Path) -> Verdict {
     let effects = run.effects.lock().unwrap().clone();
+    let job_records = run.job_records.lock().unwrap().clone();
     let evidence = Evidence::read(folder, &run.processes(), run.faults.clone(), effects);
 
     let mut verdict = checker::judge(&evidence);
-    verdict.jobs = jobs::judge(evidence.events.values().flatten(), &run.jobs, &mut verdict.failures);
+    verdict.jobs = jobs::judge(evidence.events.values().flatten(), &run.jobs, &job_records, &mut verdict.failures);
     verdict.failures.extend(run.failures.iter().cloned());
     verdict
 }
@@ -151,6 +155,45 @@ fn killed_stopped_or_disconnected_leaders_never_overlap() {
         graceful.took < nanos(timing.lease() + timing.poll()),
         "after a release the takeover must not wait for the lease: {graceful:?}"
     );
+}
+
+/// The job and the scheduled time of the first run that the table shows as succeeded.
+fn first_success(run: &Run) -> Option<(String, u64)> {
+    run.job_records.lock().unwrap().iter().find_map(|record| {
+        let (due, _) = record.runs.iter().find(|(_, run)| run.outcome == Outcome::Succeeded)?;
+        Some((record.job.clone(), *due))
+    })
+}
+
+/// Tests the checks themselves, by changing the evidence of a run without faults.
+#[test]
+fn planted_differences_between_records_and_journals_are_noticed() {
+    let _machine = reserve_machine();
+    let journals = tempfile::tempdir().unwrap();
+    let mut run = start_with_leader(journals.path(), 1);
+    run.run_for(ONE_SECOND);
+    run.run_until(Duration::from_secs(60), |run| first_success(run).is_some());
+    run.finish();
+    let (job, due) = first_success(&run).expect("a run must succeed");
+    let failures = || judge(&run, journals.path()).failures.join("\n");
+    assert_eq!(failures(), "");
+
+    // The journal loses the start of the run.
+    let path = run.processes()[0].file(journals.path(), "events");
+    let journal = std::fs::read_to_string(&path).unwrap();
+    let mut events = parse_events(&journal);
+    events.retain(|event| !matches!(event, Event::Run(start) if start.job == job && start.due == due));
+    let lines: Vec<_> = events.iter().map(Event::to_string).collect();
+    std::fs::write(&path, lines.join("\n")).unwrap();
+    assert_contains(failures(), &format!("{job}@{due} is recorded as succeeded, but never began"));
+
+    // The journal is whole again, and the records lose the run.
+    std::fs::write(&path, journal).unwrap();
+    for record in run.job_records.lock().unwrap().iter_mut() {
+        record.runs.remove(&due);
+    }
+    assert_contains(failures(), &format!("{job}@{due} began, but is not recorded"));
+    assert_contains(failures(), "occurrences are accounted for");
 }
 
 /// The value of an environment variable. An empty variable counts as unset.

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Runtime;
 
 use super::faults::{InjectedFault, Kind, Plan};
+use super::job_records::JobRecords;
 use super::jobs;
 use super::journal::{Belief, MILLISECOND, Process, SECOND, last_belief, nanos};
 use super::replica::{ENDPOINT_VARIABLE, JOURNALS_VARIABLE, PROCESS_NUMBER_VARIABLE, REPLICA_VARIABLE};
@@ -102,6 +103,7 @@ pub(crate) struct Run {
     runtime: Runtime,
     replicas: Vec<Replica>,
     pub(crate) effects: Effects,
+    pub(crate) job_records: JobRecords,
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) failures: Vec<String>,
     /// The records of the scheduled jobs, which [`Run::finish`] reads.
@@ -127,7 +129,8 @@ impl Run {
     pub(crate) fn start(folder: &Path, replica_count: usize) -> Self {
         let runtime = Runtime::new().unwrap();
         let effects = Effects::default();
-        let server = runtime.block_on(serve(&effects));
+        let job_records = JobRecords::default();
+        let server = runtime.block_on(serve(&effects, &job_records));
         let new_replica = |index| Replica {
             port: server.open_port(Distance::default()),
             process: Process { replica: index, number: 0 },
@@ -142,6 +145,7 @@ impl Run {
             runtime,
             replicas: (0..replica_count).map(new_replica).collect(),
             effects,
+            job_records,
             faults: Vec::new(),
             failures: Vec::new(),
             jobs: Vec::new(),
@@ -173,7 +177,7 @@ impl Run {
     }
 
     /// Continues the run until `condition` holds. Returns `false` if the timeout came first.
-    fn run_until(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+    pub(crate) fn run_until(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let deadline = now() + nanos(timeout);
         while now() < deadline {
             if condition(self) {

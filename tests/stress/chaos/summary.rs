@@ -23,12 +23,20 @@ pub(crate) fn print(duration: u64, faults: &[InjectedFault], verdict: &Verdict) 
     println!("writes without a fence: {} applied, {} of them stale", unfenced.accepted, unfenced.stale);
     println!("leaders frozen for a lease: {frozen}, of which {} noticed it at their first check", thaws.len());
 
-    for JobVerdict { job, due, started, twice, repeated, missed, unreported } in &verdict.jobs {
-        println!(
-            "{job}: {due} due, {started} started, {twice} twice, {repeated} repeated after an interruption, \
-             {missed} left out and reported, {unreported} unreported"
-        );
+    for job in &verdict.jobs {
+        print_job(job);
     }
+}
+
+fn print_job(verdict: &JobVerdict) {
+    let JobVerdict { job, due, succeeded, interrupted, open, missed, started, never_began, twice, repeated } = verdict;
+    println!(
+        "{job}: {due} due = {succeeded} succeeded + {interrupted} interrupted + {open} still open + {missed} missed"
+    );
+    println!(
+        "  {started} began, {never_began} were interrupted before they began; \
+         {twice} began twice, {repeated} were repeated after an interruption"
+    );
 }
 
 fn print_faults_of_kind(kind: Kind, faults: &[InjectedFault], verdict: &Verdict) {

@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex};
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::server::{Request, Response, Server};
 
+use super::job_records::{JobRecord, JobRecords};
+
 pub(crate) const ELECTION: &str = "chaos";
 pub(crate) const LOCKS_TABLE: &str = "locks";
 pub(crate) const EFFECTS_TABLE: &str = "effects";
@@ -27,13 +29,14 @@ pub(crate) type Effects = Arc<Mutex<Vec<Effect>>>;
 struct RecordingStore {
     engine: Embedded,
     effects: Effects,
-    /// Held while a request is handled and recorded, so that `effects` lists the writes in the order in which `engine`
+    job_records: JobRecords,
+    /// Held while a request is handled and recorded, so that the writes are listed in the order in which `engine`
     /// handled them.
     one_at_a_time: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Creates both tables and serves them.
-pub(crate) async fn serve(effects: &Effects) -> Server {
+pub(crate) async fn serve(effects: &Effects, job_records: &JobRecords) -> Server {
     let engine = Embedded::in_memory().unwrap();
     for table in [LOCKS_TABLE, EFFECTS_TABLE] {
         // A client of an embedded engine creates its table.
@@ -41,7 +44,12 @@ pub(crate) async fn serve(effects: &Effects) -> Server {
         client.shutdown().await;
     }
 
-    let store = RecordingStore { engine, effects: Arc::clone(effects), one_at_a_time: Arc::default() };
+    let store = RecordingStore {
+        engine,
+        effects: Arc::clone(effects),
+        job_records: Arc::clone(job_records),
+        one_at_a_time: Arc::default(),
+    };
     Server::with_handler(move |request| store.clone().respond(request))
 }
 
@@ -49,12 +57,17 @@ impl RecordingStore {
     async fn respond(self, request: Request) -> Response {
         let fencing_token = fencing_token_of_effect(&request);
         let is_fenced = request.json["Key"]["key"]["S"] == FENCED_KEY;
+        let job_record = JobRecord::written_by(&request);
 
         let _guard = self.one_at_a_time.lock().await;
         let response = request.dispatch(self.engine).await;
 
-        let Some(fencing_token) = fencing_token else { return response };
         let is_accepted = response.status == 200;
+        if is_accepted {
+            self.job_records.lock().unwrap().extend(job_record);
+        }
+
+        let Some(fencing_token) = fencing_token else { return response };
         let is_refused = String::from_utf8_lossy(&response.body).contains("ConditionalCheckFailed");
         if is_accepted || is_refused {
             self.effects.lock().unwrap().push(Effect { is_fenced, fencing_token, is_accepted });
