@@ -1,9 +1,9 @@
-//! Tests how the shell and Python examples in `docs/` behave when SIGTERM arrives in the middle of their work, and when
-//! a command fails. These tests need `jq`.
+//! Tests how the shell and Python examples in `docs/` behave when SIGTERM or Ctrl-C arrives in a step or in a pause,
+//! and when a command fails. These tests need `jq`.
 
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Done, Place, Running, built_program, finish, wait_until};
+use dynamo_elector_rig::cli::{Bash, Caller, Done, Place, Running, built_program, finish, wait_until};
 use rustix::process::Signal;
 
 use crate::recipes::{arguments, block_of};
@@ -13,33 +13,77 @@ const CRON_PAGE: &str = include_str!("../../../docs/cron.md");
 const DEPLOY_PAGE: &str = include_str!("../../../docs/deploy.md");
 const SHARDS_PAGE: &str = include_str!("../../../docs/shards.md");
 
-/// An example worker in `docs/run.md`. The tests replace the worker's `sleep` statement with the code in `step`.
+const CTRL_C: &str = "\x03";
+
+/// An example worker, whose loop prints a line and then pauses.
 struct Worker {
+    page: &'static str,
     file: &'static str,
-    sleep: &'static str,
+    /// The end of the statement that prints the line. The tests add `step` after it.
+    print: &'static str,
     /// A step that runs the script `step` as a child process, and then the script `last`.
     step: &'static str,
+    /// The code that precedes the seconds of the pause.
+    pause: &'static str,
 }
 
 const PYTHON_WORKER: Worker = Worker {
+    page: RUN_PAGE,
     file: "worker.py",
-    sleep: "time.sleep(1)",
+    print: "flush=True)",
     step: "import subprocess; subprocess.check_call(['sh', 'step']); subprocess.check_call(['sh', 'last'])",
+    pause: "timeout=",
 };
-const SHELL_WORKER: Worker = Worker { file: "report.sh", sleep: "sleep 1", step: "sh step\nsh last" };
+const SHELL_WORKER: Worker =
+    Worker { page: RUN_PAGE, file: "report.sh", print: "TOKEN\"", step: "sh step; sh last", pause: "sleep " };
+const SHARD_CONSUMER: Worker = Worker { page: SHARDS_PAGE, file: "consume.py", ..PYTHON_WORKER };
 
 impl Worker {
-    /// Starts the worker with the command line that `docs/run.md` gives for it.
-    fn start(&self, place: &Place, step_script: &str) -> Running {
-        let recipe = block_of(RUN_PAGE, &format!("# {}", self.file));
-        assert!(recipe.contains(self.sleep), "{} has no `{}`", self.file, self.sleep);
-        place.write(self.file, &recipe.replace(self.sleep, self.step));
+    /// Saves the worker with a step, and with a pause that outlasts any test.
+    fn save(&self, place: &Place, step_script: &str) {
+        let recipe = block_of(self.page, &format!("# {}", self.file));
+        let recipe = insert_after(recipe, self.print, &format!("; {}", self.step));
+        place.write(self.file, &insert_after(&recipe, self.pause, "100"));
         place.write("step", step_script);
         place.write("last", "echo last >> effects");
+    }
 
-        let mut lines = RUN_PAGE.lines();
+    /// The command line that the page gives for the worker, with at most one shard. The stop timeout outlasts any test,
+    /// so `run` does not kill a worker that fails to stop.
+    fn command_line(&self) -> String {
+        let mut lines = self.page.lines();
         let line = lines.find(|line| line.starts_with("dynamo-elector run") && line.contains(self.file)).unwrap();
-        place.logged(place.command(&arguments(line)))
+        let line = insert_after(line, "dynamo-elector run", " --stop-timeout 10m");
+        line.replace("--shards 4", "--shards 1 --rebalance-delay 0").replace(":4040", ":0")
+    }
+
+    fn start(&self, place: &Place, step_script: &str) -> Running {
+        self.save(place, step_script);
+        let mut command = place.command(&arguments(&self.command_line()));
+        command.env("no_proxy", "*");
+        place.logged(command)
+    }
+
+    /// Starts the worker at a terminal, and presses Ctrl-C in a step that lasts until the file `finish` exists.
+    fn interrupt_step(&self, place: &Place) -> Bash {
+        self.save(place, "trap '' INT; echo begun >> effects; until test -e finish; do sleep 0.1; done");
+        let line = self.command_line().replace("dynamo-elector", "exec $E");
+        let mut terminal = Bash::start(place, Caller::Prompt, &line);
+        place.wait_for_line("effects", "begun");
+
+        terminal.type_keys(CTRL_C);
+        terminal.wait_for_screen("the term ends");
+        terminal
+    }
+
+    fn assert_deploy_ends_the_pause(&self) {
+        let place = Place::with_table();
+        let mut leader = self.start(&place, "true");
+        place.wait_for_line("effects", "last");
+
+        leader.signal(Signal::TERM);
+
+        assert_eq!(leader.code(), 0);
     }
 
     fn assert_deploy_lets_the_step_finish(&self) {
@@ -50,10 +94,7 @@ impl Worker {
         leader.signal(Signal::TERM);
         let code = leader.code();
 
-        // On a busy host, a further step may begin before the worker gets the signal.
-        for step in place.lines("effects").chunks(3) {
-            assert_eq!(step, ["begun", "finished", "last"]);
-        }
+        assert_eq!(place.lines("effects"), ["begun", "finished", "last"]);
         assert_eq!(code, 0);
     }
 
@@ -67,6 +108,12 @@ impl Worker {
     }
 }
 
+#[track_caller]
+fn insert_after(code: &str, text: &str, addition: &str) -> String {
+    assert_eq!(code.matches(text).count(), 1, "the occurrences of `{text}` in: {code}");
+    code.replace(text, &format!("{text}{addition}"))
+}
+
 #[test]
 fn deploy_lets_the_python_worker_finish_its_step() {
     PYTHON_WORKER.assert_deploy_lets_the_step_finish();
@@ -75,6 +122,43 @@ fn deploy_lets_the_python_worker_finish_its_step() {
 #[test]
 fn deploy_lets_the_shell_worker_finish_its_step() {
     SHELL_WORKER.assert_deploy_lets_the_step_finish();
+}
+
+#[test]
+fn deploy_ends_the_pause_of_the_python_worker() {
+    PYTHON_WORKER.assert_deploy_ends_the_pause();
+}
+
+#[test]
+fn deploy_ends_the_pause_of_the_shell_worker() {
+    SHELL_WORKER.assert_deploy_ends_the_pause();
+}
+
+#[test]
+fn deploy_ends_the_pause_of_the_shard_consumer() {
+    SHARD_CONSUMER.assert_deploy_ends_the_pause();
+}
+
+#[test]
+fn ctrl_c_ends_the_python_worker_after_its_step() {
+    let place = Place::with_table();
+    let mut terminal = PYTHON_WORKER.interrupt_step(&place);
+
+    place.write("finish", "");
+    terminal.finish();
+
+    assert_eq!(place.lines("effects"), ["begun", "last"]);
+}
+
+#[test]
+fn second_ctrl_c_ends_the_step_of_the_python_worker() {
+    let place = Place::with_table();
+    let mut terminal = PYTHON_WORKER.interrupt_step(&place);
+
+    terminal.type_keys(CTRL_C);
+    terminal.finish();
+
+    assert_eq!(place.lines("effects"), ["begun"]);
 }
 
 #[test]
@@ -196,6 +280,21 @@ fn changes_of_shards_stop_at_the_first_failure() {
         run_script(&place, &format!("{stub}\n{recipe}")).ends_with(2);
 
         assert_no_verb_follows(&place, failing_verb);
+    }
+}
+
+#[test]
+fn shell_survives_a_pasted_change_of_the_count() {
+    let recipe = block_of(SHARDS_PAGE, "count 8");
+
+    for failing_verb in ["none", "pause", "checkpoint"] {
+        let place = Place::new();
+        let stub = format!("dynamo-elector() {{ test $3 != {failing_verb} || return 2; }}");
+
+        let mut shell = Bash::start(&place, Caller::Prompt, &format!("{stub}\n{recipe}\nfalse\necho alive"));
+        let (_, screen) = shell.finish();
+
+        assert!(screen.contains("alive"), "with the failing verb `{failing_verb}`: {screen}");
     }
 }
 
