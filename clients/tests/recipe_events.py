@@ -1,4 +1,4 @@
-"""The recipes of the manual through a failure of the work, a deploy, an outage and a lost lease.
+"""The recipes of the manual through a failure of the work, a deploy, Ctrl-C, an outage and a lost lease.
 
 usage: recipe_events.py [TEXT…]    runs the cases whose names contain one of the texts
 Each recipe gets a step as users write it, which waits for a child process and then sends its result to a mock of AWS.
@@ -33,9 +33,10 @@ from recipes import new_fleet
 #: Longer than the 10 s for which `stop` waits by default, and than any promise of the default lease.
 LONG_STEP = 13
 
-#: The file `seconds` has the length of the next step, and the file `broken` makes a step fail.
+#: The file `seconds` has the length of the next step, and the file `broken` makes a step fail. A step does not end
+#: while the file `hold` exists. The file `draining` appears one second after such a step was told to stop.
 PYTHON_STEP = """
-import os, subprocess
+import os, subprocess, time
 from pathlib import Path
 import boto3
 from fenced_item import save
@@ -49,6 +50,11 @@ def step(lease):
     seconds = Path("seconds").read_text()
     with open("steps", "a") as steps:
         steps.write(f"{lease.fencing_token} {seconds}\\n")
+    while os.path.exists("hold"):
+        is_stopping = lease.stopping.is_set()
+        time.sleep(1)
+        if is_stopping:
+            Path("draining").touch()
     subprocess.run(["sleep", seconds], check=True)
     if os.path.exists("broken"):
         raise TypeError("the step is broken")
@@ -60,6 +66,7 @@ def step(lease):
 NODE_STEP = """
 import { execFile } from "node:child_process";
 import { appendFileSync, existsSync, readFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const fenced = process.env.EFFECT === "upload" ? null : await import("./fenced.mjs");
@@ -67,6 +74,11 @@ const fenced = process.env.EFFECT === "upload" ? null : await import("./fenced.m
 export async function step(lease) {
   const seconds = readFileSync("seconds", "utf8");
   appendFileSync("steps", `${lease.fencingToken} ${seconds}\\n`);
+  while (existsSync("hold")) {
+    const isStopping = lease.stopping.aborted;
+    await sleep(1000);
+    if (isStopping) appendFileSync("draining", "");
+  }
   await promisify(execFile)("sleep", [seconds]);
   if (existsSync("broken")) throw new TypeError("the step is broken");
   if (fenced) await fenced.setBalance(lease, "7", 1);
@@ -96,6 +108,11 @@ def node_loop(file):
     return Recipe(file, file, SOURCES[file], command, r"console\.log\(`billing.*", "await step(term);")
 
 
+def under_npm(recipe):
+    """With `exec`, no shell stands between npm and Node, so Node gets Ctrl-C from both the terminal and npm."""
+    return replace(recipe, name=f"{recipe.name} under npm", command=f"npm exec --offline -c 'exec {recipe.command}'")
+
+
 def gunicorn(kind):
     command = line_with("gunicorn").replace("gevent", kind).replace("--workers 2", "--workers 1")
     return replace(python_loop("app.py", command), name=f"gunicorn {kind}")
@@ -119,6 +136,9 @@ NODE_CRON = node_loop("jobs.mjs")
 FENCED_PYTHON = replace(PLAIN, name="fenced_item.py", effect="fenced write")
 FENCED_NODE = replace(NODE_CRON, name="fenced.mjs", effect="fenced write")
 LOOPS = [PLAIN, FASTAPI, *GUNICORN, DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON, FENCED_PYTHON, FENCED_NODE]
+NODE_PROGRAMS = [EXPRESS_5, NODE_CRON, under_npm(EXPRESS_5), under_npm(NODE_CRON)]
+#: The loops that handle signals themselves. In the others, uvicorn or gunicorn does.
+PROGRAMS = [PLAIN, DJANGO, APSCHEDULER, *NODE_PROGRAMS]
 
 WEB_HANDLERS = [
     handler_of(FASTAPI, "await asyncio.to_thread(step, lock)"),
@@ -190,14 +210,19 @@ class Replica:
         is_python = self.recipe.file.endswith(".py")
         imports = "import asyncio\nfrom step import step\n" if is_python else 'import { step } from "./step.mjs";\n'
 
-        path = self.folder / self.recipe.file
+        self.path = self.folder / self.recipe.file
         if self.recipe is DJANGO:
             shell("django-admin startproject site_config .", self.folder, self.fleet.variables)
             with (self.folder / "site_config/settings.py").open("a") as settings:
                 settings.write("INSTALLED_APPS += ['billing']\n")
-            path = self.folder / "billing/management/commands/bill.py"
-            path.parent.mkdir(parents=True)
-        path.write_text(imports + source.replace("8000", str(self.port)))
+            self.path = self.folder / "billing/management/commands/bill.py"
+            self.path.parent.mkdir(parents=True)
+        self.path.write_text(imports + source.replace("8000", str(self.port)))
+
+    def edit_recipe(self, pattern, replacement):
+        source, count = re.subn(pattern, replacement, self.path.read_text())
+        assert count == 1, f"{self.recipe.name} has {count} matches of `{pattern}`"
+        self.path.write_text(source)
 
     def set_step(self, seconds):
         (self.folder / "seconds.new").write_text(str(seconds))
@@ -217,6 +242,24 @@ class Replica:
         """Returns the fencing token of the first step in a later term."""
         tokens = wait_for("a step", lambda: [token for token, _ in self.steps() if token > after_token], 90)
         return tokens[0]
+
+    def start_held_step(self):
+        (self.folder / "hold").touch()
+        self.start(0)
+        self.wait_for_step()
+
+    def finish_held_step(self):
+        (self.folder / "hold").unlink()
+
+    def press_ctrl_c(self):
+        """A terminal signals the whole process group."""
+        assert self.process.poll() is None, f"the process has exited with {self.process.returncode}"
+        os.killpg(self.process.pid, signal.SIGINT)
+
+    def wait_for_drain(self):
+        """The step measures its second with the process's own timers, so any shorter delay of the recipe is over."""
+        wait_for("the drain", lambda: (self.folder / "draining").exists() or self.process.poll() is not None)
+        assert self.process.returncode is None, f"the process has exited with {self.process.returncode} in its step"
 
     def log(self):
         return (self.folder / "log").read_text()
@@ -304,6 +347,58 @@ def step_finishes_after_sigint(replica):
     step_finishes_after_signal(replica, signal.SIGINT)
 
 
+def step_finishes_after_ctrl_c(replica):
+    replica.start_held_step()
+
+    replica.press_ctrl_c()
+    replica.wait_for_drain()
+    assert replica.state("billing") == "held"
+    replica.finish_held_step()
+
+    assert replica.process.wait(60) == 0, replica.process.returncode
+    assert replica.aws.effects == 1, replica.aws.effects
+    replica.wait_for_release("billing")
+
+
+def second_ctrl_c_ends_a_long_step(replica):
+    replica.start_held_step()
+    replica.press_ctrl_c()
+    replica.wait_for_drain()
+
+    replica.press_ctrl_c()
+
+    assert replica.process.wait(30) in [130, -signal.SIGINT], replica.process.returncode
+    replica.wait_for_release("billing")
+
+
+def second_ctrl_c_ends_a_process_with_an_idle_connection(replica):
+    connect = f'(await import("node:net")).connect({replica.aws.server_port}, "127.0.0.1");'
+    replica.edit_recipe("const leader", f"{connect}\nconst leader")
+    replica.start_held_step()
+    replica.press_ctrl_c()
+    replica.wait_for_drain()
+    replica.finish_held_step()
+    replica.wait_for_release("billing")
+
+    replica.press_ctrl_c()
+
+    assert replica.process.wait(30) == 130, replica.process.returncode
+
+
+def sigterm_ends_a_long_pause(replica):
+    if replica.recipe is APSCHEDULER:
+        replica.edit_recipe("seconds=1", "hours=1")
+    else:
+        replica.edit_recipe(r"term\.sleep\(", "term.sleep(3600 * ")
+    replica.start(0)
+    wait_for("the term", lambda: '"held"' in replica.fleet.run("status", "billing", "--json").stdout, 90)
+
+    replica.process.terminate()
+
+    assert replica.process.wait(60) == 0, replica.process.returncode
+    replica.wait_for_release("billing")
+
+
 def step_finishes_in_recycled_worker(replica):
     replica.fleet.variables["GUNICORN_CMD_ARGS"] = "--max-requests 1"
     replica.start(LONG_STEP)
@@ -354,6 +449,28 @@ def failed_step_ends_the_term(replica):
     wait_for("an effect", lambda: replica.aws.effects, 60)
 
 
+def healthy_job_runs_beside_a_failing_one(replica):
+    if replica.recipe is APSCHEDULER:
+        healthy_job = 'scheduler.add_job(lambda: print("healthy job", flush=True), "interval", seconds=3)'
+        replica.edit_recipe(r"scheduler\.start", f"{healthy_job}; scheduler.start")
+    else:
+        advice = re.search(r"With several jobs.*?`(.*?)`\s+with\s+`(.*?)`", PAGES, re.DOTALL)
+        assert advice, "the page does not say how to run several jobs"
+        replica.edit_recipe(re.escape(advice[1]), advice[2])
+        healthy_job = 'const healthy = cron.schedule("*/3 * * * * *", () => console.log("healthy job"))'
+        replica.edit_recipe("const task", f"{healthy_job}; const task")
+        replica.edit_recipe("await task", "await healthy.destroy(); await task")
+    (replica.folder / "broken").touch()
+
+    replica.start(0)
+    replica.wait_for_log("the step is broken")
+    replica.wait_for_log("healthy job", replica.log().count("healthy job") + 2)
+
+    assert "work_failed" not in replica.history(), replica.history()
+    (replica.folder / "broken").unlink()
+    wait_for("an effect", lambda: replica.aws.effects, 60)
+
+
 def loop_resumes_after_outage_and_lost_lease(replica):
     replica.start(2)
     token = replica.wait_for_step()
@@ -378,8 +495,7 @@ def handoff_takes_the_term_from_a_step_longer_than_ttl(replica):
 
 
 def handoff_waits_for_a_step_within_ttl_and_lease(replica):
-    path = replica.folder / replica.recipe.file
-    path.write_text(path.read_text().replace("ttl=5", "ttl=40"))
+    replica.edit_recipe("ttl=5", "ttl=40")
     replica.fleet.variables["DYNAMO_ELECTOR_LEASE"] = "40s"
     replica.start(LONG_STEP)
     token = replica.wait_for_step()
@@ -472,7 +588,7 @@ def failed_block_fails_the_script(replica):
 
 
 def block_finishes_if_sigterm_is_handled(replica):
-    path = replica.folder / replica.recipe.file
+    path = replica.path
     if path.suffix == ".py":
         handler = "import signal\n" + re.search(r"`(signal\.signal\(.*?)`", PAGES)[1]
     else:
@@ -537,7 +653,12 @@ CASES = [
     (request_finishes_after_sigterm, WEB_HANDLERS),
     (outage_fails_the_script, SCRIPTS),
     (lost_lock_fails_the_script, SCRIPTS),
-    (failed_step_ends_the_term, LOOPS),
+    (failed_step_ends_the_term, [loop for loop in LOOPS if loop is not APSCHEDULER]),
+    (healthy_job_runs_beside_a_failing_one, [APSCHEDULER, NODE_CRON]),
+    (step_finishes_after_ctrl_c, PROGRAMS),
+    (second_ctrl_c_ends_a_long_step, PROGRAMS),
+    (second_ctrl_c_ends_a_process_with_an_idle_connection, NODE_PROGRAMS),
+    (sigterm_ends_a_long_pause, [PLAIN, DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
     (failed_write_ends_the_term, [FENCED_PYTHON, FENCED_NODE]),
     (block_finishes_if_sigterm_is_handled, SCRIPTS),
     (failed_block_fails_the_script, SCRIPTS),
