@@ -29,6 +29,10 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	go func() {
+		<-ctx.Done()
+		signal.Reset(os.Interrupt) // so that a second Ctrl-C ends a long step
+	}()
 	sidecar := NewSidecar(os.Args[1])
 	if os.Args[2] == "lead" {
 		sidecar.Lead(ctx, "billing", bill)

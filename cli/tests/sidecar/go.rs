@@ -85,12 +85,35 @@ fn leader_stops_at_a_handoff_a_signal_and_the_loss_of_its_sidecar() {
     assert_stops_before_next_term(&place, "first", "third", 4);
 }
 
+/// A folder with the example, whose work ends with the Go statements of `step`.
+fn place_with_step(step: &str) -> Place {
+    let pause = "sleep(ctx, time.Second)\n\t}\n\treturn nil";
+    assert!(EXAMPLE.contains(pause), "the work of the example has changed");
+    place_with_example(&EXAMPLE.replace(pause, &format!("{step}\n}}\nreturn nil")))
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn first_ctrl_c_drains_and_a_further_one_ends_a_long_step() {
+    let place = place_with_step(r#"<-ctx.Done(); log.Print("draining"); time.Sleep(time.Hour)"#);
+    let _one = sidecar(&place, "one");
+    let mut leader = start_example(&place, "one", "lead", "log");
+    place.wait_for_line("log", "leading with fencing token 1");
+
+    leader.signal(Signal::INT);
+    place.wait_for_line("log", "draining");
+
+    // On a busy host, the second signal may arrive before the example has removed its handler.
+    wait_until("the end of the example", || {
+        leader.signal(Signal::INT);
+        leader.0.try_wait().unwrap().is_some()
+    });
+}
+
 /// Runs a leader whose work ends with the Go statements of `step`, and stops that leader with SIGTERM. Returns the
 /// errors that the leader has logged.
 fn errors_logged_with_step(step: &str) -> Vec<String> {
-    let pause = "sleep(ctx, time.Second)\n\t}\n\treturn nil";
-    assert!(EXAMPLE.contains(pause), "the work of the example has changed");
-    let place = place_with_example(&EXAMPLE.replace(pause, &format!("{step}\n}}\nreturn nil")));
+    let place = place_with_step(step);
     let _one = sidecar(&place, "one");
 
     let mut leader = start_example(&place, "one", "lead", "log");
