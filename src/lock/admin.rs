@@ -35,8 +35,8 @@ impl LockClient {
 
     /// The terms of an election that have ended, the newest one last: who led, since when, and why it ended.
     ///
-    /// Each leader records the term before its own, soon after it was elected. So the result also has terms of processes
-    /// that have crashed. [`get`](Self::get) shows the present leader.
+    /// A term is recorded by the next leader, soon after its election, or by a candidate that withdraws its claim. So the
+    /// result also has terms of processes that have crashed. [`get`](Self::get) shows the present leader.
     ///
     /// The history has up to 50 terms, and fewer if names are long. A term is missing if the next leader's term ended
     /// almost immediately, or if that leader could not write the history. A term can also be missing after an outage in
