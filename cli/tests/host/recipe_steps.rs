@@ -124,6 +124,18 @@ fn deploy_lets_the_shell_worker_finish_its_step() {
     SHELL_WORKER.assert_deploy_lets_the_step_finish();
 }
 
+/// A `sleep` that starts just before the script exits can miss its stop signal, and `run` then waits for it.
+#[test]
+fn shell_worker_starts_no_pause_after_its_last_step() {
+    let place = Place::new();
+    SHELL_WORKER.save(&place, "kill -TERM $PPID");
+
+    let done = run_script(&place, "sleep() { touch paused; }\n. ./report.sh\nwait").ok();
+
+    assert_eq!(place.lines("effects"), ["last"]);
+    assert!(!place.path().join("paused").exists(), "{done:?}");
+}
+
 #[test]
 fn deploy_ends_the_pause_of_the_python_worker() {
     PYTHON_WORKER.assert_deploy_ends_the_pause();
