@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Running, Server as Pages, children, start_on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Running, Server as Pages, children, start_on_controlling_terminal, wait_until};
 use dynamo_elector_rig::server::{Distance, Faults, Server};
 use fastrand::Rng;
 use rustix::process::Signal;
@@ -172,7 +172,7 @@ impl Experiment {
 
     fn follow_top(&self, rng: Rng) {
         let network = self.new_network();
-        let (top, mut terminal) = start_on_terminal(self.command(&network, "top"));
+        let (top, mut terminal) = start_on_controlling_terminal(self.command(&network, "top"));
         let mut screen = Screen::default();
         let mut read_at = now();
 

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Running, Server, finish, program, start_on_terminal, wait_for, wait_until};
+use dynamo_elector_rig::cli::{Running, Server, finish, program, start_on_controlling_terminal, wait_for, wait_until};
 use rustix::process::Signal;
 
 use crate::read;
@@ -236,7 +236,7 @@ fn views_work_under_their_policies() {
 
     for line in VIEWS {
         let _case = case!(line);
-        let (_view, mut terminal) = start_on_terminal(under_its_policies(&aws, line));
+        let (_view, mut terminal) = start_on_controlling_terminal(under_its_policies(&aws, line));
 
         // `ui` shows the leader on a page, and the other views show the leader on the terminal.
         let mut shown = Vec::new();

@@ -11,7 +11,7 @@ use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{
-    Place, Running, exit, finish, guard_of, outlive, program, start_on_terminal, wait_until,
+    Place, Running, exit, finish, guard_of, outlive, program, start_on_controlling_terminal, wait_until,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -118,7 +118,7 @@ async fn assert_views_need_scans(writer: Writer, scans: usize) {
     drop(ui);
     assert_eq!(take_cost(&aws), Cost { scans, reads_of_dead_records: 0 }, "ui");
 
-    let (_top, terminal) = start_on_terminal(aws.command("top"));
+    let (_top, terminal) = start_on_controlling_terminal(aws.command("top"));
     wait_for_screen("free locks", &terminal, |screen| screen.matches("free").count() > 5);
     let cost_of_top = take_cost(&aws);
     assert_eq!(cost_of_top.scans, scans, "top");

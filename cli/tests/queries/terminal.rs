@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, exit, finish_on_terminal, start_on_terminal};
+use dynamo_elector_rig::cli::{Place, exit, finish_on_terminal, start_on_controlling_terminal};
 use rustix::process::Signal;
 use rustix::termios::{LocalModes, tcgetattr};
 
@@ -29,7 +29,7 @@ fn top_restores_the_terminal() {
 
     for quit in [Quit::KeyQ, Quit::CtrlC, Quit::Sigterm] {
         let _case = case!(quit);
-        let (top, mut terminal) = start_on_terminal(table.command("top"));
+        let (top, mut terminal) = start_on_controlling_terminal(table.command("top"));
         wait_for_screen("the leader", &terminal, |screen| screen.contains("web-3"));
         assert_eq!(tcgetattr(&terminal).unwrap().local_modes & SHELL_MODES, LocalModes::empty());
 

@@ -5,7 +5,9 @@ use std::io::Read;
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, Running, finish_on_terminal, start_on_terminal, wait_until};
+use dynamo_elector_rig::cli::{
+    Place, Running, finish_on_terminal, start_on_controlling_terminal, start_on_terminal, wait_until,
+};
 use dynamo_elector_rig::server::Server;
 
 use crate::support::{put_java_heartbeat, wait_for_screen, wait_until_held};
@@ -45,7 +47,7 @@ fn ui_and_top_read_once_per_heartbeat_and_watch_keeps_its_pace() {
     wait_until_held(&aws.table, "e");
     let ui = ui_host.start_ui();
     let _watch = aws.table.logged(watch_host.command("watch e"));
-    let (_top, mut terminal) = start_on_terminal(top_host.command("top"));
+    let (_top, mut terminal) = start_on_controlling_terminal(top_host.command("top"));
     let mut look_at_views = || {
         _ = terminal.read_to_end(&mut Vec::new());
         ui.page("/ui/");

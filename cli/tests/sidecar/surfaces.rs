@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use dynamo_elector_rig::cli::{Place, Running, Server, start_on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, Server, start_on_controlling_terminal, wait_until};
 
 use crate::support::assert_status;
 
@@ -266,7 +266,7 @@ impl Trial {
     }
 
     fn check_top(&mut self) -> Result<(), String> {
-        let (_top, terminal) = start_on_terminal(self.place.command("top"));
+        let (_top, terminal) = start_on_controlling_terminal(self.place.command("top"));
         let mut screen = Screen { terminal, output: Vec::new() };
         let text_when_ready = if self.case.request == Request::Resume { "Paused by" } else { "web-1" };
         wait_until("the election", || screen.text().contains(text_when_ready));

@@ -28,4 +28,4 @@ pub use process::{
 };
 pub use remote::{Fate, Remote};
 pub use serving::Serving;
-pub use terminal::{finish_on_terminal, on_terminal, start_on_terminal};
+pub use terminal::{finish_on_terminal, on_terminal, start_on_controlling_terminal, start_on_terminal};

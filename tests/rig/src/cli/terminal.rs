@@ -24,6 +24,29 @@ pub fn start_on_terminal(mut command: Command) -> (Running, File) {
     (Running::start(command), terminal.master.into())
 }
 
+/// Like [`start_on_terminal`], but the command's `/dev/tty` is the new terminal too. `top` takes its size from
+/// `/dev/tty`, which would otherwise be the window in which the tests run. This needs the program `setsid`, so on other
+/// systems than Linux the command keeps that window.
+pub fn start_on_controlling_terminal(command: Command) -> (Running, File) {
+    if !cfg!(target_os = "linux") {
+        return start_on_terminal(command);
+    }
+
+    let mut in_session = Command::new("setsid");
+    in_session.arg("--ctty").arg(command.get_program()).args(command.get_args());
+    if let Some(folder) = command.get_current_dir() {
+        in_session.current_dir(folder);
+    }
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => in_session.env(name, value),
+            None => in_session.env_remove(name),
+        };
+    }
+
+    start_on_terminal(in_session)
+}
+
 /// Reads the screen until the process has exited. The result has all output in `stdout`.
 #[track_caller]
 pub fn finish_on_terminal(mut process: Running, mut terminal: &File) -> Done {
