@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Running, Server, built_program, descendants, outlive};
+use dynamo_elector_rig::cli::{Running, Server, built_program, copy_environment, descendants, outlive};
 use rustix::process::{Signal, kill_process};
 
 use crate::prometheus::{Alert, Prometheus};
@@ -91,12 +91,7 @@ impl Site {
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(self.aws.home()).stdin(Stdio::null());
 
-        for (name, value) in self.aws.command("").get_envs() {
-            match value {
-                Some(value) => shell.env(name, value),
-                None => shell.env_remove(name),
-            };
-        }
+        copy_environment(&self.aws.command(""), &mut shell);
         let path = format!("{}:{}", built_program().parent().unwrap().display(), std::env::var("PATH").unwrap());
         shell.env("PATH", path);
         shell

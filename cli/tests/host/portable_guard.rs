@@ -4,7 +4,7 @@
 use std::fs::File;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
-use dynamo_elector_rig::cli::{Place, Running, guard_of, outlive, start_on_terminal};
+use dynamo_elector_rig::cli::{Place, Running, guard_of, outlive, start_on_controlling_terminal};
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{pid_in, wrap};
@@ -48,7 +48,7 @@ const STUBBORN: &str = "trap '' TERM HUP; while echo work >> log; do sleep 0.05;
 /// another process.
 fn lock_at_terminal(place: &Place, stop_timeout: &str, command: &str) -> (Running, File) {
     let lock = place.command(&format!("lock k --portable-guard --stop-timeout {stop_timeout} -- {command}"));
-    start_on_terminal(wrap(place, &["setsid", "--ctty"], &lock))
+    start_on_controlling_terminal(lock)
 }
 
 fn kill_guard(_: &Place, lock: &Running) {

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::process::Command;
 
-use dynamo_elector_rig::cli::{Place, start_on_terminal, wait_for};
+use dynamo_elector_rig::cli::{Place, start_on_controlling_terminal, wait_for};
 
 use crate::support::run_without_table;
 
@@ -32,9 +32,9 @@ fn assert_completes(shell: &str, options: &[&str], load: &str) {
     place.write("bin/dynamo-elector", "#!/bin/sh\necho \"$*\" >> arguments\n");
 
     let mut command = Command::new("sh");
-    command.args(["-c", r#"chmod +x bin/* && PATH="$PWD/bin:$PATH" exec setsid --ctty "$@""#, "sh", shell]);
+    command.args(["-c", r#"chmod +x bin/* && PATH="$PWD/bin:$PATH" exec "$@""#, "sh", shell]);
     command.args(options).current_dir(place.path()).env("HOME", place.path());
-    let (_shell, mut terminal) = start_on_terminal(command);
+    let (_shell, mut terminal) = start_on_controlling_terminal(command);
     let mut enter = |line: &str| {
         let earlier_calls = place.lines("arguments").len();
         writeln!(terminal, "{line}").unwrap();

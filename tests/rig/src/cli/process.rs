@@ -53,6 +53,16 @@ pub(super) fn program_at(path: &Path) -> Command {
     command
 }
 
+/// Makes `target` set and remove the same environment variables as `source`.
+pub fn copy_environment(source: &Command, target: &mut Command) {
+    for (name, value) in source.get_envs() {
+        match value {
+            Some(value) => target.env(name, value),
+            None => target.env_remove(name),
+        };
+    }
+}
+
 /// A process that is killed when this value is dropped. The guard process that `dynamo-elector` has started then kills
 /// the descendants.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use nix::pty::{Winsize, openpty};
 
 use super::done::Done;
 use super::place::Place;
-use super::process::{Running, wait_for};
+use super::process::{Running, copy_environment, wait_for};
 
 /// Starts a command on a terminal of the usual size. Writing to the returned file types keys, and reading from the
 /// file returns the output on the screen.
@@ -37,12 +37,7 @@ pub fn start_on_controlling_terminal(command: Command) -> (Running, File) {
     if let Some(folder) = command.get_current_dir() {
         in_session.current_dir(folder);
     }
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => in_session.env(name, value),
-            None => in_session.env_remove(name),
-        };
-    }
+    copy_environment(&command, &mut in_session);
 
     start_on_terminal(in_session)
 }
