@@ -23,7 +23,8 @@ use serde_json::Value;
 /// The commits of the releases that include the command-line program, the oldest first. `tests/data/released` has a
 /// table that each release has written.
 const RELEASES: &[&str] = &[
-    "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f", "1bb7a936",
+    "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
+    "1bb7a936", "e74772ea",
 ];
 
 /// The release `first` and all later releases.

@@ -14,9 +14,9 @@ use super::write;
 use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
-const RELEASES: [&str; 11] = [
+const RELEASES: [&str; 12] = [
     "9c778bd", "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936",
+    "1bb7a936", "e74772ea",
 ];
 
 fn fixture(name: &str) -> PathBuf {
@@ -48,7 +48,7 @@ pub(super) async fn items_of(release: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    for (release, records) in RELEASES.into_iter().zip([4, 7, 33, 56, 65, 69, 69, 69, 69, 69, 69]) {
+    for (release, records) in RELEASES.into_iter().zip([4, 7, 33, 56, 65, 69, 69, 69, 69, 69, 69, 69]) {
         let (engine, _folder) = open(release);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
         let listed: Vec<_> = locks.list().try_collect().await.unwrap();
