@@ -1,11 +1,14 @@
 //! An operator controls an election by writing requests to its record (R15): a handoff, a pause, or a transfer to a
 //! chosen candidate, the *nominee*.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, EndReason, Error, ErrorKind, Handoff, LockRecord, Operator, Timing};
+use dynamo_elector::{
+    Elector, ElectorBuilder, Embedded, EndReason, Error, ErrorKind, Handoff, LockRecord, Operator, Timing,
+};
 use tokio::time::Instant;
 
 use crate::checks::{
@@ -15,7 +18,7 @@ use crate::checks::{
 use crate::fixture::{TestClient, admin, candidate};
 use crate::setup::{acquire_and_release, new_elector, put_record, release_mark};
 use crate::support::{
-    Idle, cut, drop_after, kind, millis, number, put, raw, record, restore, sleep, slow, text, within,
+    Idle, cut, drop_after, kind, millis, number, put, raw, record, restore, simulated, sleep, slow, text, within,
 };
 
 const HEARTBEAT_MS: u64 = 2_500;
@@ -30,21 +33,29 @@ struct Replicas {
 impl Replicas {
     /// Starts `count` replicas, of which `node-1` leads.
     async fn start(count: u64) -> Self {
-        let network = || Faults::script(|_| slow(10, 10));
-        let mut locks = vec![candidate().faults(&network()).await];
-        for seed in 2..=count {
-            locks.push(locks[0].peer(seed).faults(&network()).await);
+        let replicas = Self::start_with(count, 0, |builder| builder).await;
+        sleep(10_000).await;
+        replicas
+    }
+
+    /// Starts replicas with changed settings and the random numbers of `seed`. Returns once all know the leader.
+    async fn start_with(count: u64, seed: u64, change: impl Fn(ElectorBuilder) -> ElectorBuilder) -> Self {
+        let engine = Embedded::in_memory().unwrap();
+        let mut locks = Vec::new();
+        for node in 1..=count {
+            let setup = candidate().on(&engine).seed(node).faults(&Faults::script(|_| slow(10, 10)));
+            locks.push(setup.with(|settings| settings.simulated(100 * seed + node)).await);
         }
 
         let mut electors = Vec::new();
         for (node, locks) in (1..).zip(&locks) {
-            let elector = Elector::builder(locks, "e").candidate_name(format!("host-{node}")).build().unwrap();
+            let builder = Elector::builder(locks, "e").candidate_name(format!("host-{node}"));
+            let elector = change(builder).build().unwrap();
             drop(elector.start(Idle).unwrap());
             within(5_000, elector.wait_for_leader()).await.unwrap();
             electors.push(elector);
         }
 
-        sleep(10_000).await;
         Self { locks, electors }
     }
 
@@ -136,6 +147,65 @@ async fn hundred_transfers_elect_the_nominee() {
     println!("longest: {longest_transfer:?}; without a leader: {longest_gap:?}");
     assert_in_range("the longest transfer", longest_transfer, ..=millis(4 * HEARTBEAT_MS));
     assert_in_range("the longest time without a leader", longest_gap, ..=millis(100));
+}
+
+/// Starts three replicas that hand off without a notice, and waits until shortly before the second heartbeat. The
+/// followers still read at any time then, so a whole transfer can happen between two reads of the operator.
+async fn replicas_without_notice(seed: u64) -> Replicas {
+    let change = |builder: ElectorBuilder| builder.handoff_notice(Duration::ZERO);
+    let replicas = Replicas::start_with(3, seed, change).await;
+    let requests = Requests::from_now(&replicas.locks[0].faults);
+    poll_for("the first heartbeat", 1, || !requests.matching(is_update).is_empty()).await;
+    sleep(HEARTBEAT_MS - 10 * seed).await;
+    replicas
+}
+
+/// Returns the seeds in which a transfer without a notice is not reported as done.
+fn seeds_of_unreported_transfers(seeds: Range<u64>) -> Vec<u64> {
+    let transfer = async |seed: u64| {
+        let replicas = replicas_without_notice(seed).await;
+        let (_client, operator) = replicas.operator().await;
+        let nominee = if seed.is_multiple_of(2) { "node-2" } else { "host-2" };
+
+        let transferred = operator.transfer("e", nominee).await;
+
+        within(1_000, replicas.electors[1].wait_for_leadership()).await.unwrap();
+        matches!(transferred, Ok(Handoff::Done(record)) if record.owner() == "node-2")
+    };
+    seeds.filter(|seed| !simulated(*seed, transfer)).collect()
+}
+
+#[test]
+fn transfer_without_a_notice_is_done() {
+    assert_eq!(seeds_of_unreported_transfers(5..11), [0_u64; 0]);
+}
+
+#[test]
+#[ignore = "a sweep: 30 seeds"]
+fn transfer_without_a_notice_is_done_in_each_seed() {
+    assert_eq!(seeds_of_unreported_transfers(0..30), [0_u64; 0]);
+}
+
+#[test]
+#[ignore = "a sweep: 30 seeds"]
+fn transfer_without_a_notice_is_refused_if_the_nominee_is_absent_or_replaced() {
+    for seed in 0..30 {
+        simulated(seed, async |seed| {
+            let replicas = replicas_without_notice(seed).await;
+            let (client, operator) = replicas.operator().await;
+            assert_error(operator.transfer("e", "absent").await, ErrorKind::Refused, "did not accept");
+            assert_eq!(replicas.leader(), Some(1));
+
+            let other_transfer = async {
+                sleep(1).await;
+                client.operator("bob").transfer("e", "node-3").await
+            };
+            let (replaced, transferred) = tokio::join!(operator.transfer("e", "node-2"), other_transfer);
+
+            assert_error(replaced, ErrorKind::Refused, "another operator has nominated another candidate");
+            assert_eq!(expect_done(transferred).owner(), "node-3");
+        });
+    }
 }
 
 #[tokio::test(start_paused = true)]
