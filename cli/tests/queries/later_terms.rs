@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::io::Write;
 
-use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Done, Place, Running, exit, finish_on_terminal, on_terminal, start_on_terminal};
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::cli::{
+    Done, Fate, Place, Remote, Running, exit, finish, finish_on_terminal, on_terminal, start_on_terminal, wait_until,
+};
 use dynamo_elector_rig::simulated::support::{bytes, record, text};
 
 use crate::support::wait_for_screen;
@@ -65,6 +67,44 @@ async fn bound_unlock_releases_the_term_that_it_names() {
         assert_eq!(repeated["is_record_changed"], false);
         assert_eq!(repeated["state"], "released");
     }
+}
+
+/// Runs `unlock` against `web-1`, and loses its responses until `web-2` has taken over.
+fn unlock_with_lost_response(flags: &[&str]) -> Done {
+    let remote = Remote::start();
+    let table = &remote.place;
+    let serve = "--owner web-1 --lease 1h serve --name job --listen 127.0.0.1:0";
+    let holder = Running::start(table.command(serve));
+    wait_until("the holder", || table.run("is-leader job --owner web-1").code == 0);
+    drop(holder);
+    remote.rule(|request| if request.operation() == Some("UpdateItem") { Fate::ResponseLost } else { Fate::Delivered });
+
+    // With a long lease, the command resends its write for as long as the successor needs to start.
+    let command = remote.command(&[&["--lease", "1m", "unlock", "job", "--yes"], flags].concat());
+    let unlocking = std::thread::spawn(move || finish(command));
+    let _successor = table.lead("job", "web-2");
+    remote.rule(|_| Fate::Delivered);
+    let unlock = unlocking.join().unwrap();
+
+    assert_eq!(table.run("status job --json").ok().json()["leader"]["owner"], "web-2");
+    unlock
+}
+
+#[test]
+fn unlock_whose_response_is_lost_says_that_the_term_is_over() {
+    let unlock = unlock_with_lost_response(&[]).ends_with(exit::NO);
+
+    assert_lacks(&unlock.stderr, "nothing was released");
+    assert_contains(&unlock.stderr, "The term of web-1 is over");
+    assert_contains(&unlock.stderr, "do not repeat");
+}
+
+#[test]
+fn json_of_unlock_whose_response_is_lost_shows_the_later_term() {
+    let report = unlock_with_lost_response(&["--json"]).ends_with(exit::NO).json();
+
+    assert_eq!(report["is_record_changed"], false);
+    assert_eq!(report["fencing_token"], 2);
 }
 
 #[test]
