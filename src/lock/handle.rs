@@ -489,7 +489,8 @@ impl Lock {
     ///
     /// - [`ErrorKind::NotHeld`] if the lock is no longer held, or if the fence record has a larger fencing token.
     /// - [`ErrorKind::FencingUnavailable`] without [`FencingTokens::FenceRecord`].
-    /// - [`ErrorKind::Held`] if the fence record changed meanwhile.
+    /// - [`ErrorKind::Held`] if the fence record changed meanwhile. An attempt whose response was lost may have been
+    ///   applied before that change.
     /// - Otherwise the error of the request.
     ///
     /// # Cancel safety

@@ -23,7 +23,7 @@ impl LockClient {
     /// process has written or was about to replace. So the write changes nothing once another process has claimed the
     /// record, however late it comes.
     ///
-    /// Returns [`ReleaseOutcome::Released`], or [`ReleaseOutcome::AlreadyGone`] if there was nothing to release.
+    /// Returns [`ReleaseOutcome::Released`], or [`ReleaseOutcome::AlreadyGone`] if there was nothing left to release.
     ///
     /// # Errors
     ///
