@@ -13,6 +13,7 @@ mod fence;
 mod iam;
 mod lease;
 mod lock;
+mod lost_responses;
 mod observer;
 mod operator;
 mod recipes;
