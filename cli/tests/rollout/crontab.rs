@@ -205,3 +205,30 @@ fn pass_on_background_work_and_guesses(writer: &Place, other: &Place) {
         }
     }
 }
+
+/// The current build keeps the ids of 128 changes in the control record. Releases up to e74772ea keep 16.
+#[test]
+fn released_build_serves_a_control_record_with_128_ids() {
+    let Fleet { current, released } = &Fleet::new();
+    current.write("crontab", "#: name=bill overlap=queue\n@manually echo $JOB_RUN_ID >> runs");
+    let trigger =
+        |place: &Place| place.run("jobs e trigger bill --json").ok().json()["run_id"].as_str().unwrap().to_owned();
+    let mut first_leader = current.cron(&[]);
+    wait_until("the job", || current.run("jobs e list").stdout.contains("bill"));
+    first_leader.signal(Signal::TERM);
+    assert_eq!(first_leader.code(), 0);
+    let mut triggered: Vec<String> = (0..128).map(|_| trigger(current)).collect();
+
+    let listed = released.run("jobs e list --json").json();
+    assert_eq!(listed["jobs"][0]["triggers_left"], 128, "{listed}");
+    // The longer lease outlasts a busy host. The end of a term would interrupt a run.
+    let _leader = released.with_timing("default").cron(&[]);
+    current.wait_for_line("runs", &triggered[0]);
+    triggered.push(trigger(released));
+    triggered.push(trigger(current));
+
+    for run in &triggered {
+        current.wait_for_line("runs", run);
+    }
+    assert_eq!(current.lines("runs"), triggered);
+}

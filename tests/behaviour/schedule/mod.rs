@@ -12,6 +12,7 @@ mod progress;
 mod records;
 mod reloads;
 mod renames;
+mod repeated_requests;
 mod replaced_runs;
 mod restored;
 mod stepping_in;
