@@ -167,3 +167,14 @@ async fn schedule_beside_callbacks_is_told_to_use_lead() {
 
     assert_error(schedule.run().await, ErrorKind::Busy, "call Schedule::lead in on_elected");
 }
+
+#[tokio::test(start_paused = true)]
+async fn second_schedule_of_an_elector_is_told_to_use_one_schedule() {
+    let locks = scheduler().await;
+    let elector = Elector::builder(&locks, "jobs").build().unwrap();
+    let schedule =
+        |job| Schedule::builder(&elector).job(Job::every(job, MINUTE).at_most_once(), quick).build().unwrap();
+    let _first = schedule("first").start().unwrap();
+
+    assert_error(schedule("second").run().await, ErrorKind::Busy, "give all its jobs to one schedule");
+}
