@@ -205,6 +205,24 @@ fn zone_below_all_jobs_gets_a_warning() {
 }
 
 #[test]
+fn no_break_space_in_a_command_gets_a_warning_and_stays() {
+    for command in ["bill\u{a0}--all", "bill \u{a0}--all", "bill --all\u{a0}&&\u{a0}report"] {
+        let crontab = valid(&format!("@daily x\n@daily {command}"));
+
+        assert_one(&crontab.warnings, 2, "no-break space");
+        assert_eq!(crontab.entries[1].command, command);
+    }
+}
+
+#[test]
+fn no_break_space_outside_a_command_gets_no_warning() {
+    let crontab = valid("# a\u{a0}comment\n\u{a0}0\u{a0}2 * * *\u{a0}bill --all\u{a0}");
+
+    assert_eq!(crontab.warnings, []);
+    assert_eq!(crontab.entries[0].command, "bill --all");
+}
+
+#[test]
 fn options_after_the_command_get_a_warning() {
     for comment in ["#: timeout=5m", "#:retry = 3", "# name=bill", "#Catch_Up=all", "# nightly, overlap=queue"] {
         assert_one(&valid(&format!("@daily x {comment}")).warnings, 1, "on a `#:` line above");
