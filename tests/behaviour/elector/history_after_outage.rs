@@ -5,13 +5,13 @@
 
 use std::sync::{Arc, Mutex};
 
-use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{FencingTokens, LockClient, ServiceHandle};
+use dynamo_elector::testing::{Call, Fault, Faults};
+use dynamo_elector::{EndReason, FencingTokens, LockClient, ServiceHandle};
 
-use crate::checks::{case, is_update};
+use crate::checks::{Requests, assert_in_range, case, is_update};
 use crate::fixture::{admin, candidate};
 use crate::setup::new_elector;
-use crate::support::{simulated, sleep};
+use crate::support::{is_release, key_of, simulated, sleep, slow};
 
 /// Enough time after an outage for an election, and for the entry in the history.
 const RECOVERY_SECONDS: u64 = 40;
@@ -126,4 +126,32 @@ fn unanswered_writes_add_no_false_term() {
     let outages = outages_that_lose_a_term(&Fault::LoseResponse, (9..=45).step_by(9));
 
     println!("a term is missing after {} outages", outages.len());
+}
+
+/// The leader's release is delayed for longer than its lease. The follower's claims fail, and the releases that take them
+/// back fail or are refused, so the follower has overwritten nothing. If it recorded the term as it has last seen it,
+/// the history would show a crash.
+#[tokio::test(start_paused = true)]
+async fn withdrawn_claim_without_a_confirmed_release_records_no_term() {
+    for delay in [16_000, 20_000, 40_000] {
+        let _case = case!(delay);
+        let [leader, follower] = candidate().pair().await;
+        let elector = new_elector(&leader, "job");
+        let leadership = elector.campaign().await.unwrap();
+        let _following = start_replica(&follower, &EndedTerms::default());
+        sleep(1_000).await;
+        let requests = Requests::from_now(&follower.faults);
+
+        let writes_record = |call: &Call| is_update(call) && key_of(call) == "job";
+        follower.faults.set(move |call| if writes_record(call) { Fault::ServerError } else { Fault::Deliver });
+        leader.faults.set(move |_| slow(delay, 0));
+        tokio::join!(leadership.resign(), sleep(delay + 1));
+        assert_in_range("the releases of withdrawn claims", requests.matching(is_release).len(), 1..);
+        follower.faults.set(|_| Fault::Deliver);
+        sleep(RECOVERY_SECONDS * 1_000).await;
+
+        let terms = follower.past_terms("job").await.unwrap();
+        let reasons: Vec<_> = terms.iter().map(|term| term.end_reason).collect();
+        assert_eq!(reasons, [Some(EndReason::Resigned)]);
+    }
 }
