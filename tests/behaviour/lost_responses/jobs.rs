@@ -8,12 +8,17 @@ use dynamo_elector::schedule::{Job, ScheduleAdmin};
 use dynamo_elector::{Error, FencingTokens, LockClient};
 
 use self::Action::*;
-use super::{Row, Subject, call, clients, debug};
+use super::{Row, Subject, assert_rows, call, clients, debug};
 use crate::fixture::{TestClient, scheduler};
 use crate::schedule::{SECOND, quick, run_job};
 use crate::support::{seconds, sleep};
 
-pub(super) fn rows() -> Vec<Row<Action>> {
+#[test]
+fn calls_store_and_return_as_listed() {
+    assert_rows::<Jobs>(rows());
+}
+
+fn rows() -> Vec<Row<Action>> {
     vec![
         call(Trigger).returns("an id").stores("1 triggered"),
         call(Trigger).meanwhile(&[Trigger]).returns("an id").stores("2 triggered"),
@@ -32,7 +37,7 @@ pub(super) fn rows() -> Vec<Row<Action>> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
+enum Action {
     Trigger,
     /// A backfill of three occurrences.
     Backfill,
@@ -43,7 +48,7 @@ pub(super) enum Action {
 }
 
 /// The schedule of the election `e`, with the job `j`. Its leader has stopped, so all requests stay in the control record.
-pub(super) struct Jobs;
+struct Jobs;
 
 impl Subject for Jobs {
     type Action = Action;

@@ -13,11 +13,16 @@ use std::fs::File;
 use dynamo_elector::{Elector, ElectorBuilder, Embedded, Error, FencingTokens, Leadership, Lock, LockClient};
 
 use self::Action::*;
-use super::{Row, Subject, call, clients, debug, describe};
+use super::{Row, Subject, assert_rows, call, clients, debug, describe};
 use crate::fixture::{TestClient, admin, candidate, lock_user};
 use crate::support::{delete, raw, restore, seconds, text};
 
-pub(super) fn rows() -> Vec<Row<Action>> {
+#[test]
+fn calls_store_and_return_as_listed() {
+    assert_rows::<Locks>(rows());
+}
+
+fn rows() -> Vec<Row<Action>> {
     [acquisitions(), renewals(), releases(), repairs()].into_iter().flatten().collect()
 }
 
@@ -101,7 +106,7 @@ fn repairs() -> Vec<Row<Action>> {
 const TAKEOVER: &[Action] = &[ForceRelease, Acquire];
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
+enum Action {
     Acquire,
     TryAcquire,
     AcquireAny,
@@ -133,7 +138,7 @@ pub(super) enum Action {
 }
 
 /// The lock or election `job`.
-pub(super) struct Locks {
+struct Locks {
     engine: Embedded,
     /// The lock of each client, by its owner name.
     locks: RefCell<BTreeMap<String, Lock>>,

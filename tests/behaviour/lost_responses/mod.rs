@@ -72,26 +72,6 @@ impl<Action> Row<Action> {
     }
 }
 
-#[test]
-fn calls_of_locks_store_and_return_as_listed() {
-    assert_rows::<locks::Locks>(locks::rows());
-}
-
-#[test]
-fn calls_of_operators_store_and_return_as_listed() {
-    assert_rows::<operators::Election>(operators::rows());
-}
-
-#[test]
-fn calls_of_jobs_store_and_return_as_listed() {
-    assert_rows::<jobs::Jobs>(jobs::rows());
-}
-
-#[test]
-fn calls_of_shards_store_and_return_as_listed() {
-    assert_rows::<shards::Group>(shards::rows());
-}
-
 #[track_caller]
 fn assert_rows<S: Subject>(rows: Vec<Row<S::Action>>) {
     let mut failures = Vec::new();

@@ -5,11 +5,16 @@ use std::time::Duration;
 use dynamo_elector::{Elector, Error, FencingTokens, Handoff, LockClient, LockRecord};
 
 use self::Action::*;
-use super::{Row, Subject, call, clients, debug, describe};
+use super::{Row, Subject, assert_rows, call, clients, debug, describe};
 use crate::fixture::{TestClient, candidate};
 use crate::support::{Idle, sleep, within};
 
-pub(super) fn rows() -> Vec<Row<Action>> {
+#[test]
+fn calls_store_and_return_as_listed() {
+    assert_rows::<Election>(rows());
+}
+
+fn rows() -> Vec<Row<Action>> {
     [handoffs(), transfers(), pauses()].into_iter().flatten().collect()
 }
 
@@ -51,7 +56,7 @@ fn pauses() -> Vec<Row<Action>> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
+enum Action {
     HandOff,
     Resign,
     Transfer(&'static str),
@@ -63,7 +68,7 @@ pub(super) enum Action {
 }
 
 /// The election `e`, in which `node-1` on `host-1` leads, and `node-2` on `host-2` follows.
-pub(super) struct Election {
+struct Election {
     candidates: Vec<(Elector, TestClient)>,
 }
 

@@ -10,12 +10,17 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::Action::*;
-use super::{Row, Subject, call, clients, debug};
+use super::{Row, Subject, assert_rows, call, clients, debug};
 use crate::checks::assert_in_range;
 use crate::fixture::{TestClient, admin};
 use crate::support::{millis, number, raw, restore, sleep, within};
 
-pub(super) fn rows() -> Vec<Row<Action>> {
+#[test]
+fn calls_store_and_return_as_listed() {
+    assert_rows::<Group>(rows());
+}
+
+fn rows() -> Vec<Row<Action>> {
     [members(), changes_of_the_map(), checkpoints()].into_iter().flatten().collect()
 }
 
@@ -77,7 +82,7 @@ fn checkpoints() -> Vec<Row<Action>> {
 
 /// `Add` and `Remove` concern the shard `1`, `Drain` and `Undrain` the member `alice`, and the others the shard `0`.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
+enum Action {
     /// Runs a member, and waits until it has started a shard.
     Join,
     Leave,
@@ -98,7 +103,7 @@ pub(super) enum Action {
 }
 
 /// The group `g`. At first it has the shard `0`, and no member.
-pub(super) struct Group {
+struct Group {
     engine: Embedded,
     /// Gives a member numbered or named shards.
     shard_set: fn(ShardsBuilder) -> ShardsBuilder,
