@@ -154,7 +154,7 @@ fn failed_work_and_pauses_match_their_alarms() {
 fn manual_states_the_metrics_of_each_job() {
     let log = log_of(Template::Cron, HEALTHY_JOB);
 
-    // The job name `*` marks the totals of all jobs.
+    // The job name `*` stands for the schedule itself.
     let lines_of_the_job = log.iter().filter(|line| line["job_name"].as_str().is_some_and(|job| job != "*"));
     let metric_lists = lines_of_the_job.filter_map(|line| line["_aws"]["CloudWatchMetrics"][0]["Metrics"].as_array());
     let metrics_per_job: usize = metric_lists.map(Vec::len).sum();
