@@ -120,3 +120,30 @@ async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
     assert_contains(&with_leader, "interrupted");
     assert_lacks(&with_leader, "no leader");
 }
+
+/// The waiting process is suspended while the runs end, so that they all end between two of its reads.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_for_a_trigger_finds_its_result_only_among_the_last_five() {
+    for (later_runs, exit_code, message) in [(4, 0, "succeeded"), (5, exit::UNKNOWN, "nor among the last five")] {
+        let table = Place::with_table();
+        start_schedule(&table).await.shutdown().await.unwrap();
+        let mut waiter = table.logged(table.command("jobs billing trigger sweep --wait"));
+        table.wait_for_line("output", "waiting for");
+        for _ in 0..later_runs {
+            table.run("jobs billing trigger sweep").ok();
+        }
+
+        table.suspend(&waiter);
+        let service = start_schedule(&table).await;
+        wait_until("the end of all runs", || {
+            let job = listed_job(&table, "sweep");
+            job["runs"] == 1 + later_runs && job["running"] == json!([])
+        });
+        waiter.signal(rustix::process::Signal::CONT);
+
+        assert_eq!(waiter.code(), exit_code, "after {later_runs} later runs: {:?}", table.lines("output"));
+        assert_contains(table.lines("output").join("\n"), message);
+        service.shutdown().await.unwrap();
+    }
+}

@@ -4,6 +4,7 @@ mod catch_up;
 mod drains;
 mod failures;
 mod input;
+mod kept_results;
 mod lacking_jobs;
 mod losses;
 mod operators;
