@@ -87,6 +87,9 @@ impl FenceCondition {
     /// DynamoDB then rejects the write, because the fence's placeholders are unused. But a later `set_item`, or an
     /// `item` call with the name of the fence's attribute, causes no error.
     ///
+    /// You send the write with your client's retry settings. The SDK's default retries can apply it
+    /// [more than once](Self::send).
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::InvalidInput`], and the write must not be sent:

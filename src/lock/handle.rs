@@ -143,6 +143,10 @@ impl Lock {
     /// A [`CancellationToken`] that is cancelled when [`cancelled`](Self::cancelled) completes. If you cancel it
     /// yourself, only the work that uses it stops. It can fire late if many threads poll it, like
     /// [`Leadership::token`](crate::Leadership::token).
+    ///
+    /// [After a process pause](crate::guide#after-a-process-pause), work outside [`guard`](Self::guard) and
+    /// [`Acquire::run`](crate::Acquire::run) can resume before this token fires. Such work must also check
+    /// [`is_valid`](Self::is_valid) before each step.
     pub fn token(&self) -> CancellationToken {
         self.lease.state.cancellation_token().child_token()
     }
