@@ -5,6 +5,7 @@
 
 mod fenced_writes;
 mod fencing_tokens;
+mod retried_writes;
 mod user_table;
 
 use dynamo_elector::testing::{Call, Fault, Faults};
