@@ -5,6 +5,7 @@ mod job_failures;
 mod leaders;
 mod mail_job;
 mod partner;
+mod paused_loops;
 #[path = "../../../examples/on_elected/poller.rs"]
 mod poller;
 
