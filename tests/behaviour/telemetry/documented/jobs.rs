@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dynamo_elector::Elector;
 use dynamo_elector::schedule::{Job, Overlap, Run, Schedule};
@@ -175,6 +175,41 @@ async fn job_that_runs_every_second_does_not_flood_the_log() {
     assert_times_logged(&lines, "run ended without success", 3..=4);
     assert_times_logged(&lines, "occurrences left out", 3..=4);
     assert!(lines.text().lines().count() < 20, "{}", lines.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_fails_every_second_with_retries_does_not_flood_the_log() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let job = Job::every("tick", SECOND).at_most_once().retry(2, SECOND / 10);
+    let (_, service) = run_job(&locks, job, async |_| Err("a failure".into()));
+
+    sleep(180_000).await;
+    within(60_000, service.shutdown()).await.unwrap();
+
+    assert_times_logged(&lines, "run failed; it is tried again", 3..=4);
+    assert_times_logged(&lines, "run ended without success", 3..=4);
+    assert!(lines.text().lines().count() < 20, "{}", lines.text());
+}
+
+/// The last attempt may fail within the minute in which the warning about a retry was logged, or after it.
+#[tokio::test(start_paused = true)]
+async fn log_ends_with_the_failure_of_the_last_attempt() {
+    for (retries, first_backoff) in [(1, SECOND), (2, SECOND * 10), (3, SECOND * 15), (1, SECOND * 70)] {
+        let _case = case!(retries, first_backoff);
+        let (lines, _guard) = Lines::record();
+        let locks = scheduler().await;
+        let job = Job::once("tick", UNIX_EPOCH + SECOND).at_most_once().retry(retries, first_backoff);
+        let (_, service) = run_job(&locks, job, async |run: Run| Err(format!("failure {}", run.attempt()).into()));
+
+        sleep(120_000).await;
+        within(60_000, service.shutdown()).await.unwrap();
+
+        let text = lines.text();
+        let last_line = text.lines().rfind(|line| line.contains("job=tick")).unwrap();
+        assert_contains(last_line, "run ended without success");
+        assert_contains(last_line, &format!("failure {}", retries + 1));
+    }
 }
 
 #[tokio::test(start_paused = true)]
