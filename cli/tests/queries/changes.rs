@@ -1,7 +1,7 @@
 //! `unlock`, `repair` and `retire`.
 
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector_rig::checks::assert_contains;
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Place, Running, exit, on_terminal, wait_until};
 use dynamo_elector_rig::simulated::support::text;
 use rustix::process::Signal;
@@ -67,6 +67,47 @@ async fn repair_frees_a_damaged_record() {
     table.run("repair other --yes").ends_with(exit::NO);
     table.run("lock billing -- true").ok();
     assert_eq!(table.run("status billing --json").json()["fencing_token"], 42);
+}
+
+/// Runs `repair` with `--above`, and checks that both its text and its JSON say whether the next holder's fencing token
+/// is above that number. `options` go to `repair` and to the next holder. Returns that holder's token.
+#[track_caller]
+fn assert_repair_predicts_next_token(table: &Place, options: &str, name: &str, above: u64, code: i32) -> u64 {
+    let _case = case!(options, name, above);
+    let repair = format!("{options} repair {name} --yes --above {above}");
+    let as_text = table.run(&repair).ends_with(code).stderr;
+    let as_json = table.run(&format!("{repair} --json")).ends_with(code).json();
+
+    let holder = table.run(&format!("{options} lock {name} -- printenv ELECTION_FENCING_TOKEN")).ok();
+    let next_token: u64 = holder.stdout.trim().parse().unwrap();
+
+    let prediction = if next_token > above { "will be above" } else { "may not be above" };
+    let prediction = format!("{prediction} {above}");
+    assert_contains(as_text, &prediction);
+    assert_contains(as_json["message"].as_str().unwrap_or_default(), &prediction);
+    next_token
+}
+
+#[tokio::test]
+async fn repair_says_whether_the_next_token_is_above_the_given_one() {
+    let table = Place::with_table();
+
+    table.run("lock plain -- true").ok();
+    assert_eq!(assert_repair_predicts_next_token(&table, "", "plain", 50, 0), 2);
+    assert_eq!(assert_repair_predicts_next_token(&table, "", "plain", 2, 0), 3);
+    assert_eq!(assert_repair_predicts_next_token(&table, "", "plain", 4, 0), 4);
+    assert_eq!(assert_repair_predicts_next_token(&table, "", "absent", 50, exit::NO), 1);
+
+    table.put(&[("key", text("damaged")), ("fencingToken", text("x"))]).await;
+    assert_eq!(assert_repair_predicts_next_token(&table, "", "damaged", 50, 0), 51);
+
+    table.run("--fence-record lock fenced -- true").ok();
+    assert_eq!(assert_repair_predicts_next_token(&table, "--fence-record", "fenced", 50, 0), 51);
+    assert_eq!(assert_repair_predicts_next_token(&table, "--fence-record", "fenced", 7, 0), 52);
+    assert_eq!(assert_repair_predicts_next_token(&table, "--fence-record", "only-fence", 50, exit::NO), 51);
+
+    let without_above = table.run("repair plain --yes --json").ok().json();
+    assert_eq!(without_above.get("message"), None);
 }
 
 #[tokio::test]

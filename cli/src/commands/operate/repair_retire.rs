@@ -56,7 +56,8 @@ impl OperatorContext<'_> {
         let before = self.read(key).await?;
         // With fence records, continue even if the lock's record is absent, because its fence record may need repair.
         if before.state == RecordState::Absent && !self.store.fence_record {
-            return self.report_absent(key).await;
+            let remark = options.above.map(|above| self.next_token_text(&before, above));
+            return self.report_absent(key, remark).await;
         }
         if before.state == RecordState::Damaged && options.above.is_none() {
             let advice = "add --above with the largest fencing token that was ever given out, or 0 if nothing checks \
@@ -84,14 +85,30 @@ impl OperatorContext<'_> {
             Err(error) if error.kind() == ErrorKind::NoRecord => RecordView::absent(key),
             Err(error) => return Err(error.into()),
         };
-        self.report_change(&before, after).await
+        let remark = options.above.map(|above| self.next_token_text(&after, above));
+        self.report_change(&before, after, remark).await
+    }
+
+    /// Says whether `repair --above` has had its effect. The lock's record alone does not show that: a fence record is
+    /// raised without a change of that record, and an intact record keeps a smaller token.
+    fn next_token_text(&self, repaired: &RecordView, above: u64) -> String {
+        if self.store.fence_record {
+            return format!("With --fence-record, the next fencing token will be above {above}.");
+        }
+        if repaired.fencing_token.unwrap_or(0) >= above {
+            return format!("The next fencing token will be above {above}.");
+        }
+        format!(
+            "The next fencing token may not be above {above}, because `repair` raises only that of a damaged record \
+             or a fence record. To raise it, see LeaderElectionTokenRegressed in the runbook."
+        )
     }
 
     pub(super) async fn retire(&self, options: &RecordChangeOptions) -> anyhow::Result<u8> {
         let name = options.key.as_str();
         let before = self.read(name).await?;
         if before.state == RecordState::Absent {
-            return self.report_absent(name).await;
+            return self.report_absent(name, None).await;
         }
         if let Some(holder) = before.holder() {
             let owner = &holder.owner;
@@ -114,7 +131,7 @@ impl OperatorContext<'_> {
         self.ensure_unchanged(name, &before).await?;
 
         let after = self.locks.retire(name).await?;
-        self.report_change(&before, RecordView::new(&after, self.store)).await
+        self.report_change(&before, RecordView::new(&after, self.store), None).await
     }
 
     /// Reads a record. An absent or damaged record is a state of the result, and not an error.
@@ -168,20 +185,25 @@ impl OperatorContext<'_> {
         Ok(())
     }
 
-    pub(super) async fn report_absent(&self, name: &str) -> anyhow::Result<u8> {
+    pub(super) async fn report_absent(&self, name: &str, remark: Option<String>) -> anyhow::Result<u8> {
         if let Some(hint) = hint_at_other_kind(&self.locks, name).await {
             self.output.note(&hint);
         }
-        self.report(&RecordView::absent(name), RecordView::absent(name))
+        self.report(&RecordView::absent(name), RecordView::absent(name), remark)
     }
 
     /// Like [`report`](Self::report), and also points to a working group of shards with the same name. If the command
     /// has changed nothing, the operator probably meant that group.
-    pub(super) async fn report_change(&self, before: &RecordView, after: RecordView) -> anyhow::Result<u8> {
+    pub(super) async fn report_change(
+        &self,
+        before: &RecordView,
+        after: RecordView,
+        remark: Option<String>,
+    ) -> anyhow::Result<u8> {
         let name = after.name.clone().unwrap_or_default();
         let may_be_left_over = !before.is_lock && after.state == RecordState::Released;
         let is_changed = is_record_changed(before, &after);
-        let code = self.report(before, after)?;
+        let code = self.report(before, after, remark)?;
 
         if may_be_left_over && let Some(hint) = hint_at_working_group(&self.locks, &name).await {
             self.output.note(&hint);
@@ -192,17 +214,19 @@ impl OperatorContext<'_> {
         Ok(code)
     }
 
-    /// Prints the state of the record after a command, and returns the exit code.
-    pub(super) fn report(&self, before: &RecordView, after: RecordView) -> anyhow::Result<u8> {
+    /// Prints the state of the record after a command, followed by the command's own `remark`. Returns the exit code.
+    pub(super) fn report(&self, before: &RecordView, after: RecordView, remark: Option<String>) -> anyhow::Result<u8> {
         let code = if after.state == RecordState::Absent { exit::UNCHANGED } else { 0 };
         let is_record_changed = is_record_changed(before, &after);
 
-        let mut message = None;
+        let mut sentences = Vec::new();
         if is_record_changed && let Some(holder) = before.holder() {
             let owner = &holder.owner;
-            message =
-                Some(format!("This has not stopped {owner}. If it is alive, its work goes on for up to a lease."));
+            sentences
+                .push(format!("This has not stopped {owner}. If it is alive, its work goes on for up to a lease."));
         }
+        sentences.extend(remark);
+        let message = if sentences.is_empty() { None } else { Some(sentences.join(" ")) };
 
         if self.output.json {
             self.output.document(&RecordChangeJson { is_record_changed, message, record: after })?;
