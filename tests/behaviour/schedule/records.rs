@@ -6,7 +6,7 @@ use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::*;
 use crate::checks::{Requests, assert_lacks};
-use crate::support::{delete, put, text};
+use crate::support::{Lines, delete, number, put, restore, text};
 
 #[tokio::test(start_paused = true)]
 async fn run_costs_two_writes_and_idle_schedule_one_read_for_each_poll() {
@@ -134,6 +134,39 @@ async fn record_with_larger_fencing_token_stops_job_without_ending_the_term() {
     sleep(30_000).await;
     assert_in_range("the number of runs", log.ids().len(), earlier_runs + 1..);
     shut_down(service).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn advice_for_a_record_with_larger_fencing_token_keeps_the_history() {
+    let locks = scheduler().await;
+    let log = Log::default();
+    for _term in 1..=3 {
+        let (_, service) = start(&locks, every_five_seconds("tick"), &log, quick);
+        sleep(12_000).await;
+        shut_down(service).await.unwrap();
+    }
+    let earlier_runs = log.ids().len();
+    delete(&locks.engine, "e").await;
+
+    let (lines, _guard) = Lines::record();
+    let new_process = locks.peer(2).await;
+    let (schedule, service) = start(&new_process, every_five_seconds("tick"), &log, quick);
+    sleep(30_000).await;
+
+    assert_contains(lines.text(), "Raise the election's fencing token");
+    assert_lacks(lines.text(), "Rename");
+
+    // As in the runbook, the operator raises the token, and then lets a new term begin.
+    let mut election = raw(&locks.engine, "e").await.unwrap();
+    election.insert("fencingToken".to_owned(), number(4));
+    restore(&locks.engine, election).await;
+    sleep(5_000).await;
+    service.elector().hand_off().await;
+    sleep(30_000).await;
+    shut_down(service).await.unwrap();
+
+    assert_in_range("the number of runs", log.ids().len(), earlier_runs + 1..);
+    assert_eq!(status(&schedule).await.runs, log.ids().len() as u64);
 }
 
 #[tokio::test(start_paused = true)]
