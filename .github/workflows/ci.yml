@@ -38,7 +38,7 @@ jobs:
           - { group: lint, name: "lint and docs" }
           - { group: tests, name: "tests" }
           - { group: simulator, name: "simulator and mutants" }
-          - { group: integration, name: "conformance, interop, observability, rollout, pages" }
+          - { group: integration, name: "conformance, interop, observability, rollout, restore, pages" }
           - { group: command-line, name: "long tests and clients" }
           - { group: real-time, name: "drills, real time and chaos" }
     steps:
