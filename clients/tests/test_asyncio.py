@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import os
 import resource
+import subprocess
+import threading
 import time
 import unittest
 
@@ -288,6 +290,63 @@ asyncio.run(main())
                 self.fail()
         with self.assertLogs("dynamo_elector") as logs, self.elector.lock("k", wait=1):
             self.assertIn("use AsyncElector", logs.output[0])
+
+
+class OutlivingWork(WithLoop):
+    """The remedies of docs/guarantees.md. Each test also shows that the work goes on without its remedy."""
+
+    async def echo_of_child_under_next_holder(self, is_killed):
+        with self.assertRaises(Lost):
+            async with self.asynchronous.lock("k", wait=20, ttl=1):
+                child = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                try:
+                    time.sleep(1.5)  # loses the lease
+                    await child.wait()
+                finally:
+                    if is_killed and child.returncode is None:
+                        child.kill()
+
+        async with self.asynchronous.lock("k", wait=20):
+            echo, _ = await child.communicate(b"a step")
+        return echo
+
+    async def test_child_that_is_killed_in_finally_does_not_work_under_the_next_holder(self):
+        self.assertEqual(await self.echo_of_child_under_next_holder(is_killed=False), b"a step")
+        self.assertEqual(await self.echo_of_child_under_next_holder(is_killed=True), b"")
+
+    async def steps_of_thread_under_next_holder(self, end, calls_ensure):
+        has_begun, may_go_on, has_ended = threading.Event(), threading.Event(), threading.Event()
+        steps = []
+
+        def work(lock):
+            try:
+                for step in range(3):
+                    if calls_ensure:
+                        lock.ensure(0.1)
+                    steps.append(step)
+                    has_begun.set()
+                    may_go_on.wait(60)
+            finally:
+                has_ended.set()
+
+        with self.assertRaises(end):
+            async with self.asynchronous.lock("k", wait=20, ttl=2) as lock:
+                thread = asyncio.ensure_future(asyncio.to_thread(work, lock))
+                await until(has_begun.is_set)
+                if end is Lost:
+                    time.sleep(2.5)
+                await asyncio.wait_for(thread, 20 if end is Lost else 0.1)
+
+        async with self.asynchronous.lock("k", wait=20):
+            may_go_on.set()
+            await until(has_ended.is_set)
+        return steps[1:]
+
+    async def test_thread_that_calls_ensure_begins_no_step_under_the_next_holder(self):
+        for end in [Lost, asyncio.TimeoutError]:
+            with self.subTest(end.__name__):
+                self.assertEqual(await self.steps_of_thread_under_next_holder(end, calls_ensure=False), [1, 2])
+                self.assertEqual(await self.steps_of_thread_under_next_holder(end, calls_ensure=True), [])
 
 
 if __name__ == "__main__":

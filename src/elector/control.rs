@@ -82,7 +82,7 @@ impl Elector {
     /// | step | takes, at most |
     /// | --- | --- |
     /// | a leader announces the handoff, and work continues | the [notice](crate::ElectorBuilder::handoff_notice) |
-    /// | the cancellation token fires, and work stops | the [drain timeout](crate::ElectorBuilder::drain_timeout) |
+    /// | the cancellation token fires, and work returns or is dropped | the [drain timeout](crate::ElectorBuilder::drain_timeout) |
     /// | the lease is released | a lease, if no release is confirmed |
     /// | the callbacks return | a drain timeout each, unless one blocks its thread |
     ///

@@ -23,8 +23,10 @@ use crate::wake::WakerSet;
 ///
 /// A snapshot may be old when you use it. [`Status::is_leader`] and the durations read the clock at each call.
 ///
-/// A watch is woken whenever a field of the status or `is_leader` changes, but not for the durations. So unless the process
-/// is paused, `wait_for(|status| !status.is_leader())` returns before another process leads.
+/// A watch is woken whenever a field of the status or `is_leader` changes, but not for the durations.
+///
+/// **Stop work with the [cancellation token](crate::Leadership::token), not with a watch.** The release waits for no watch,
+/// so another process may already lead when `wait_for(|status| !status.is_leader())` returns.
 ///
 /// # Examples
 ///

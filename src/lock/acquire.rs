@@ -367,7 +367,8 @@ impl Acquire {
     /// # Guarantee
     ///
     /// `Ok` means that the lock was [valid](Lock::is_valid) from the start of `work` until its end. `work` is not polled
-    /// without a valid lock, also after a pause of the process. Tasks that it has spawned are not stopped.
+    /// without a valid lock, also after a pause of the process. What it has started
+    /// [can outlive the lock](crate#what-can-outlive-a-lease).
     ///
     /// A release that DynamoDB does not confirm is retried until the lease expires, and does not change the result. If
     /// the lock was lost, the call waits for only one [attempt](crate::Timing::attempt_timeout) of the release.

@@ -171,8 +171,9 @@ impl Lock {
         self.lease.state.reason()
     }
 
-    /// Runs `work` only while the lock is held. If the lock ends first, `work` is dropped, and the release waits up to
-    /// 5 seconds for that drop. The guarantee is that of [`Leadership::guard`](crate::Leadership::guard).
+    /// Polls `work` only while the lock is held. If the lock ends first, `work` is dropped, and the release waits up to
+    /// 5 seconds for that drop. The guarantee and its limits are those of
+    /// [`Leadership::guard`](crate::Leadership::guard).
     ///
     /// # Errors
     ///

@@ -152,7 +152,8 @@ impl Job {
 
     /// Sets the delivery to [`Delivery::AtLeastOnce`]. A run that the end of the term stops early is repeated if it
     /// returns an error, and not if it returns `Ok`. A run that fails by itself is repeated only by
-    /// [`retry`](Self::retry).
+    /// [`retry`](Self::retry). That includes a run whose [`ensure`](super::Run::ensure) fails in an outage that the
+    /// term survives.
     pub fn at_least_once(self) -> Self {
         self.delivery(Delivery::AtLeastOnce)
     }
@@ -197,15 +198,41 @@ impl Job {
         self
     }
 
-    /// Drops an attempt that takes longer than `timeout`, and counts it as failed. Default: no limit. Code that blocks
-    /// its thread can't be dropped.
+    /// Drops an attempt that takes longer than `timeout`, and counts it as failed. Default: no limit.
+    ///
+    /// What the attempt has started [goes on](crate#what-can-outlive-a-lease), beside a retry or the next occurrence.
+    /// A timeout does not end the term, so it fires no token and `ensure` still passes. Give a thread its own token:
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use dynamo_elector::{WorkResult, schedule::Run};
+    /// use tokio_util::sync::CancellationToken;
+    ///
+    /// async fn export(run: Run) -> WorkResult {
+    ///     let stop = CancellationToken::new();
+    ///     let _stop_on_drop = stop.clone().drop_guard();
+    ///     let write_pages = move |view: dynamo_elector::LeadershipView| -> WorkResult {
+    ///         for page in 0..100 {
+    ///             view.ensure(Duration::from_secs(1))?;
+    ///             if stop.is_cancelled() {
+    ///                 return Err("the run was dropped".into());
+    ///             }
+    ///             println!("writing page {page}");
+    ///         }
+    ///         Ok(())
+    ///     };
+    ///     run.leadership().guard_blocking(write_pages).await?
+    /// }
+    /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
     /// Renames a job. If this job is added in the same change that removes `former`, it takes over that job's runs in
-    /// progress, overdue occurrences, history and pause. Later attempts and runs have ids with the new name.
+    /// progress, overdue occurrences, history and pause. Later attempts and runs have ids with the new name, so a run
+    /// that the deploy interrupts is repeated with another idempotency key. To roll the rename back, let the old job
+    /// replace the new one.
     pub fn replaces(mut self, former: impl Into<String>) -> Self {
         self.replaces = Some(former.into());
         self

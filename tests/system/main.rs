@@ -6,6 +6,7 @@ mod connection_faults;
 mod failing_connections;
 mod hostile;
 mod observability;
+mod outliving_work;
 mod partial_failures;
 mod partitioned_watcher;
 mod services;

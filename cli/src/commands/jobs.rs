@@ -61,8 +61,8 @@ enum JobsCommand {
         #[arg(long, value_name = "DURATION", requires = "wait", value_parser = crate::input::duration)]
         timeout: Option<Duration>,
     },
-    /// Stops the runs of a job and withdraws its triggers. Returns when the runs have ended. Exits with status 1 if
-    /// there are none.
+    /// Cancels the runs of a job and withdraws its triggers. Returns when the leader has recorded their end. Exits with
+    /// status 1 if there are none.
     Cancel {
         /// The name of the job.
         job: String,

@@ -57,7 +57,7 @@ pub(crate) struct ShardMemberOptions {
     /// How long this replica must be up before running shards are moved to it.
     #[arg(long, value_name = "DURATION", requires = "sharded", default_value = "10s", value_parser = input::duration)]
     rebalance_delay: Duration,
-    /// Reports a shard as failing if its command saves no checkpoint for this long.
+    /// Reports a shard as failing if one run of its command saves no checkpoint for this long.
     #[arg(long, value_name = "DURATION", requires_all = ["sharded", "http"], value_parser = input::duration)]
     stall_timeout: Option<Duration>,
 }

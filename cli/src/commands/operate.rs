@@ -27,7 +27,7 @@ pub(crate) enum OperatorCommand {
     Resign(StepDownOptions),
     /// Moves leadership to a specific candidate. If that candidate is not ready, the leader stays.
     Transfer(TransferOptions),
-    /// Pauses an election, and waits until the leader's work has stopped. Nobody leads until it is resumed.
+    /// Pauses an election, and waits until the leader's lease has ended. Nobody leads until it is resumed.
     Pause(PauseOptions),
     /// Resumes a paused election.
     Resume(InstructionOptions),

@@ -68,9 +68,9 @@ enum ShardsCommand {
 enum GroupChangeCommand {
     /// Adds shards to a group of named shards.
     Add(ShardSelection),
-    /// Stops and removes named shards, and keeps their checkpoints. Waits until their work has stopped.
+    /// Stops and removes named shards, and keeps their checkpoints. Waits until they have no owner.
     Remove(StopShardsOptions),
-    /// Stops shards until they are resumed. Waits until their work has stopped.
+    /// Stops shards until they are resumed. Waits until they have no owner.
     Pause(StopShardsOptions),
     /// Resumes paused shards.
     Resume(ShardSelection),
@@ -92,8 +92,7 @@ enum GroupChangeCommand {
         /// The new number of shards. Members that were started with a different number exit with an error.
         count: u32,
     },
-    /// Moves all shards away from a member, until that member is restarted or undrained. Waits until its work has
-    /// stopped.
+    /// Moves all shards away from a member, until that member is restarted or undrained. Waits until it owns none.
     Drain {
         /// The member's `--id`, host name, owner name or slot.
         member: String,

@@ -26,11 +26,10 @@ const LOG_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Files and hooks")]
 pub(crate) struct FileOptions {
-    /// A file that contains the fencing token, and exists only while this process leads. The command gets its path in
-    /// `ELECTION_TOKEN_FILE`.
+    /// Like --leader-file, but it contains the fencing token. The command gets its path in `ELECTION_TOKEN_FILE`.
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(std::path::absolute))]
     pub(crate) token_file: Option<PathBuf>,
-    /// An empty file that exists only while this process leads.
+    /// An empty file that exists while this process leads. It stays if the guard process is killed too.
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(std::path::absolute))]
     leader_file: Option<PathBuf>,
 }

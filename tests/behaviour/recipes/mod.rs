@@ -1,6 +1,7 @@
 //! The code that users copy, when its work fails, during a deploy, and when its lease is lost.
 
 mod fenced_writes;
+mod job_alerts;
 mod job_failures;
 mod leaders;
 mod mail_job;
@@ -8,6 +9,7 @@ mod partner;
 mod paused_loops;
 #[path = "../../../examples/on_elected/poller.rs"]
 mod poller;
+mod short_outages;
 
 /// Checks that `page` has the item of `source` that begins with `start`, apart from indentation and doc comment marks.
 #[track_caller]
