@@ -66,7 +66,9 @@ def write_clone(clone):
         (clone / script).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / script, clone / script)
     shutil.copytree(ROOT / "packaging/tools", clone / "packaging/tools")
-    manifest = (ROOT / "Cargo.toml").read_text()
+    # The tests begin before the first release, whichever version the project has reached.
+    current = subprocess.check_output([ROOT / "packaging/version"], text=True).strip()
+    manifest = (ROOT / "Cargo.toml").read_text().replace(f'{current}"', '0.1.0"')
     version = re.search(r"^version = .*", manifest, re.M)[0]
     requirement = re.search(r"^dynamo-elector = .*version.*", manifest, re.M)[0]
     package = '[package]\nname = "{}"\nversion.workspace = true\nedition = "2024"\n'.format
