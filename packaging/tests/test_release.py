@@ -22,6 +22,18 @@ from registries import Registries, digest
 ROOT = Path(__file__).resolve().parents[2]
 LINUX = {"x86_64": ("x64", "amd64"), "aarch64": ("arm64", "arm64")}
 NPM_BINARIES = [f"dynamo-elector-{system}-{cpu}" for system in ["linux", "darwin"] for cpu in ["x64", "arm64"]]
+REPOSITORY = "https://github.com/Owner/dynamo-elector"
+#: The pages as RELEASING.md leaves them for a final version.
+FINAL_PAGES = {
+    "README.md": "cargo add dynamo-elector --features embedded\n",
+    "CONTRIBUTING.md": "",
+    "cli/README.md": "`cargo install --locked dynamo-elector-cli`\n",
+    "clients/README.md": "`pip install dynamo-elector` or `npm install dynamo-elector`\n",
+    "docs/guide.md": "",
+    "docs/install.md": "cargo install --locked dynamo-elector-cli\n",
+    "docs/node.md": "npm install dynamo-elector\n",
+    "docs/python.md": "pip install dynamo-elector\n",
+}
 
 
 def tar(files, mode="w:gz"):
@@ -71,12 +83,13 @@ def write_clone(clone):
     manifest = (ROOT / "Cargo.toml").read_text().replace(f'{current}"', '0.1.0"')
     version = re.search(r"^version = .*", manifest, re.M)[0]
     requirement = re.search(r"^dynamo-elector = .*version.*", manifest, re.M)[0]
-    package = '[package]\nname = "{}"\nversion.workspace = true\nedition = "2024"\n'.format
+    shared = f'version.workspace = true\nedition = "2024"\nrepository = "{REPOSITORY}"\n'
+    package = ('[package]\nname = "{}"\n' + shared).format
     workspace = f"[workspace]\nmembers = ['cli']\n[workspace.package]\n{version}\n[workspace.dependencies]\n"
     files = {"Cargo.toml": f"{package('dynamo-elector')}{workspace}{requirement}\n", "src/lib.rs": ""}
     files["cli/Cargo.toml"] = package("dynamo-elector-cli") + "[dependencies]\ndynamo-elector.workspace = true\n"
     files |= {"cli/src/lib.rs": "", "CHANGELOG.md": "## [Unreleased]\n\n- A change.\n"}
-    for name, text in files.items():
+    for name, text in (files | FINAL_PAGES).items():
         (clone / name).parent.mkdir(parents=True, exist_ok=True)
         (clone / name).write_text(text)
 
@@ -214,6 +227,51 @@ class Release(unittest.TestCase):
 
         paragraphs = re.sub(r" - \d{4}-\d\d-\d\d", "", changelog.read_text()).split("\n\n")
         self.assertEqual(paragraphs, ["# Changelog", "## [Unreleased]", "## [0.1.1]", "## [0.1.0]", "- A feature.\n"])
+
+    def test_final_version_is_refused_while_a_page_predates_the_registries(self):
+        self.passes(self.script("version", "0.1.0"))
+        for page, line in [
+            ("README.md", "**Nothing has run on a Mac yet, and no package is published.**"),
+            ("README.md", "In your own project, add the crate by the path of your clone."),
+            ("CONTRIBUTING.md", "No version is published yet, but people may have built earlier commits."),
+            ("docs/guide.md", "cargo add dynamo-elector --path ../dynamo-elector --features embedded"),
+            ("docs/install.md", "The [Rust guide](guide.md) adds the crate from your clone."),
+            ("docs/node.md", "The package is not published yet."),
+            ("docs/node.md", 'npm install --offline "$packages"/*.tgz'),
+            ("docs/python.md", "The package is not on PyPI yet."),
+            ("src/lib.rs", "//! cargo add dynamo-elector --path ../dynamo-elector"),
+        ]:
+            with self.subTest(line):
+                file = self.clone / page
+                final = file.read_text()
+                file.write_text(f"{line}\n{final}")
+
+                done = self.script("version", "--check", "0.1.0")
+                file.write_text(final)
+
+                self.fails(done, f"{page}:1:{line}")
+
+    def test_final_version_is_refused_while_a_page_lacks_its_install_command(self):
+        self.passes(self.script("version", "0.1.0"))
+        (self.clone / "cli/README.md").write_text("# The command line\n")
+
+        done = self.script("version", "--check", "0.1.0")
+
+        self.fails(done, "cli/README.md lacks: cargo install --locked dynamo-elector-cli")
+
+    def test_prerelease_may_install_from_a_clone(self):
+        (self.clone / "README.md").write_text("cargo add dynamo-elector --path ../dynamo-elector\n")
+        self.passes(self.script("version", "0.1.0-rc.1"))
+
+        self.passes(self.script("version", "--check", "0.1.0-rc.1"))
+
+    def test_version_is_refused_without_a_repository(self):
+        self.passes(self.script("version", "0.1.0-rc.1"))
+        for name in ["cli/Cargo.toml", "Cargo.toml"]:
+            manifest = self.clone / name
+            manifest.write_text(re.sub(r"repository = .*\n", "", manifest.read_text()))
+
+            self.fails(self.script("version", "--check", "0.1.0-rc.1"), f"version: {name} has no line repository")
 
     def test_version_never_goes_down(self):
         self.fails(self.script("version", "0.0.9"), "lower than the current version")
