@@ -13,7 +13,7 @@ import urllib.request
 from pathlib import Path
 
 from fleet import ROOT, Fleet, is_listening, wait_for
-from manual import SOURCES, line_with, shell
+from manual import SOURCES, install_command, line_with, shell
 from python_scripts import table_that_checks_keys
 
 #: Unlike first.mjs it has no top-level await, which a CommonJS bundle lacks.
@@ -66,7 +66,7 @@ def setUpModule():
     INSTALLED = Path(tempfile.mkdtemp())
     unittest.addModuleCleanup(shutil.rmtree, INSTALLED)
     (INSTALLED / "package.json").write_text("{}")
-    shell(line_with("npm install"), INSTALLED)
+    shell(install_command("npm"), INSTALLED)
     (INSTALLED / "app.mjs").write_text(APP)
 
 

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from fleet import ROOT, Fleet
-from manual import SOURCES, line_with, shell
+from manual import SOURCES, install_command, shell
 
 #: Waits end in real time, and fake time does not end the lock.
 USE_LOCK = """
@@ -123,8 +123,8 @@ def main(has_checks):
         for file, source in SOURCES.items():
             (folder / file).write_text(source)
         (folder / "package.json").write_text("{}")
-        shell(f"python3 -m venv venv; . venv/bin/activate; {line_with('pip install')}", folder)
-        shell(line_with("npm install"), folder)
+        shell(f"python3 -m venv venv; . venv/bin/activate; {install_command('pip')}", folder)
+        shell(install_command("npm"), folder)
         manifest = json.loads((folder / "node_modules/dynamo-elector/package.json").read_text())
         assert "scripts" not in manifest, manifest
         assert "dependencies" not in manifest, manifest

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fleet import ROOT, Fleet, is_listening, wait_for
-from manual import SOURCES, line_with, shell
+from manual import SOURCES, install_command, line_with, shell
 
 
 @contextlib.contextmanager
@@ -250,7 +250,7 @@ def main(names):
     recipes = [it for it in recipes if it.__name__ in (names or [it.__name__])]
     assert recipes, "there is no such recipe"
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(2) as threads:
-        shell(f"{sys.executable} -m {line_with('pip install')} --target .", folder)
+        shell(f"{sys.executable} -m {install_command('pip')} --target .", folder)
         for done in [threads.submit(run, Path(folder), recipe) for recipe in recipes]:
             done.result()
 

@@ -10,7 +10,7 @@ import zipfile
 from pathlib import Path
 
 from fleet import Fleet
-from manual import SOURCES, line_with, shell
+from manual import SOURCES, install_command, shell
 
 
 class Shipped(unittest.TestCase):
@@ -36,7 +36,7 @@ class Shipped(unittest.TestCase):
         return binary
 
     def test_lambda_layer_and_copied_site_packages(self):
-        shell(f"{sys.executable} -m {line_with('pip install')} --target installed", self.folder)
+        shell(f"{sys.executable} -m {install_command('pip')} --target installed", self.folder)
         self.assertIn("dynamo-elector 0.", shell("installed/bin/dynamo-elector --version", self.folder))
         shutil.rmtree(self.folder / "installed/bin")
         packages = self.folder / "installed"

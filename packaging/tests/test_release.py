@@ -4,18 +4,22 @@ The clone and the built files are tiny, but have the names and the version lines
 """
 
 import hashlib
+import importlib
 import io
 import itertools
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
+import sys
 import tarfile
 import tempfile
 import unittest
 import zipfile
 from pathlib import Path
+from unittest import mock
 
 from registries import Registries, digest
 
@@ -320,6 +324,28 @@ class Release(unittest.TestCase):
         self.assertEqual(self.passes(self.script("version")), before)
         self.fails(self.script("version", "--check", before.strip()), "no dated section")
         self.fails(self.script("version", "--check", "99.0.0"), f"Cargo.toml has {before.strip()}")
+
+
+class InstallCommands(unittest.TestCase):
+    """The checks before a release follow pages that name a version which the registries don't have yet."""
+
+    def test_new_project_takes_the_crate_from_the_clone(self):
+        from_clone = runpy.run_path(str(ROOT / ".ci/new-project"))["from_clone"]
+        expected = "cargo add dynamo-elector --path ../dynamo-elector --features embedded\n"
+
+        self.assertEqual(from_clone("cargo add dynamo-elector --features embedded\n"), expected)
+        self.assertEqual(from_clone(expected), expected)
+
+    def test_clients_are_installed_from_the_built_packages(self):
+        self.enterContext(mock.patch.dict(os.environ, PROGRAM="none"))
+        self.enterContext(mock.patch("sys.path", [str(ROOT / "clients/tests"), *sys.path]))
+        manual = importlib.import_module("manual")
+
+        for tool in ["pip", "npm"]:
+            with mock.patch("manual.BLOCKS", [f"{tool} install dynamo-elector\n"]):
+                self.assertIn('"$packages"', manual.install_command(tool))
+            with mock.patch("manual.BLOCKS", [f"{tool} install --force dynamo-elector\n"]):
+                self.assertRaisesRegex(AssertionError, "from a registry", manual.install_command, tool)
 
 
 if __name__ == "__main__":
