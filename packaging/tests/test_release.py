@@ -326,6 +326,47 @@ class Release(unittest.TestCase):
         self.fails(self.script("version", "--check", "99.0.0"), f"Cargo.toml has {before.strip()}")
 
 
+class PackagePages(unittest.TestCase):
+    """Runs packaging/pack on the real clients, with a stand-in for the binary."""
+
+    def pack(self, manifest):
+        """Returns the METADATA of each wheel, and the README of each npm package."""
+        clone = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for folder in [".ci", "clients", "packaging"]:
+            shutil.copytree(ROOT / folder, clone / folder)
+        (clone / "Cargo.toml").write_text(manifest)
+        words = [clone / "packaging/pack", clone / "out", "macos-aarch64", shutil.which("true"), ROOT / "LICENSE-MIT"]
+        done = subprocess.run(words, text=True, capture_output=True)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+        wheel_pages, npm_pages = [], []
+        for file in clone.glob("out/*.whl"):
+            with zipfile.ZipFile(file) as wheel:
+                wheel_pages.append(wheel.read("dynamo_elector-0.1.0rc1.dist-info/METADATA").decode())
+        for file in clone.glob("out/*.tgz"):
+            with tarfile.open(file) as package:
+                npm_pages.append(package.extractfile("package/README.md").read().decode())
+        self.assertEqual((len(wheel_pages), len(npm_pages)), (2, 2))
+        return wheel_pages, npm_pages
+
+    def test_pages_link_to_the_manual_of_their_version(self):
+        wheel_pages, npm_pages = self.pack(f'repository = "{REPOSITORY}.git"\nversion = "0.1.0-rc.1"\n')
+
+        for page in wheel_pages:
+            self.assertIn(f"Project-URL: Repository, {REPOSITORY}\n", page)
+        for page in wheel_pages + npm_pages:
+            self.assertIn(f"]({REPOSITORY}/blob/v0.1.0-rc.1/docs/python.md)", page)
+            self.assertNotRegex(page, r"\]\((?!https://)")
+
+    def test_pages_have_no_dead_links_without_a_repository(self):
+        wheel_pages, npm_pages = self.pack('version = "0.1.0-rc.1"\n')
+
+        for page in wheel_pages + npm_pages:
+            self.assertIn("(`docs/python.md` in the project's source)", page)
+            self.assertNotIn("](", page)
+            self.assertNotIn("Project-URL", page)
+
+
 class InstallCommands(unittest.TestCase):
     """The checks before a release follow pages that name a version which the registries don't have yet."""
 
