@@ -1,6 +1,6 @@
 //! The section "The embedded file".
 
-use crate::older_state::lose_and_restore;
+use crate::older_state::{assert_tokens_rise_with_each_restore, lose_and_restore};
 use crate::page::block;
 use crate::site::Site;
 
@@ -12,6 +12,14 @@ fn restore_repeats_no_run_and_lowers_no_token() {
     let restored = lose_and_restore(&site, &block(".backup"), restore, &[block("UPDATE locks")]);
 
     restored.assert_nothing_repeats();
+}
+
+#[test]
+fn tokens_rise_with_each_restore_of_one_backup() {
+    let site = Site::with_embedded_file();
+    let restore = || _ = site.paste(&block(".restore")).ok();
+
+    assert_tokens_rise_with_each_restore(&site, &block(".backup"), restore, &block("UPDATE locks"));
 }
 
 /// SQLite takes a missing file for an empty database.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::exit;
 use jiff::Timestamp;
 
@@ -50,9 +50,9 @@ pub(crate) fn lose_and_restore(site: &Site, back_up: &str, restore: impl FnOnce(
         assert_eq!(site.paste(block).ok().stdout, "done\n");
     }
     site.paste(&command("repair").replace("NAME", "orders")).ok();
-    site.paste(&command("--once KEY").replace("NAME", "migrate").replace("KEY", "v2")).ok();
     let pause = site.paste(&command("pause JOB").replace("NAME", "cron").replace("JOB", "unwanted"));
     assert!([0, exit::UNKNOWN].contains(&pause.code), "{pause:?}");
+    site.paste(&command("--once KEY").replace("NAME", "migrate").replace("KEY", "v2")).ok();
 
     let fleet = Fleet::start(site);
     run_requested_jobs_again(site);
@@ -108,6 +108,7 @@ fn restore_without_the_two_loops_repeats_each_kind_of_run_and_lowers_tokens() {
 
     let repeated = ["export", "flaky", "report", "shard-0", "shard-1", "slow", "sweep", "tick"];
     assert_eq!(after.repeated_since(&before), BTreeSet::from(repeated));
+    assert!(before.ids("slow@").is_subset(&after.ids("slow@")), "both the run and the waiting trigger must repeat");
     assert_eq!(after.stale_tokens_since(&before), BTreeSet::from(["cron", ODD_LOCK, "newer", "rust"]));
 }
 
@@ -138,6 +139,45 @@ fn loops_do_not_print_done_after_an_error() {
         assert_lacks(done.stdout, "done");
         assert_contains(done.stderr, cause);
     }
+}
+
+/// Restores one backup twice, and repeats `raise_tokens` the first time.
+pub(crate) fn assert_tokens_rise_with_each_restore(site: &Site, back_up: &str, restore: impl Fn(), raise_tokens: &str) {
+    let next_token = || -> u64 {
+        let holder = site.paste("dynamo-elector lock migrate -- printenv ELECTION_FENCING_TOKEN");
+        holder.ok().stdout.trim().parse().unwrap()
+    };
+    next_token();
+    site.paste(back_up).ok();
+    site.paste(&command("STOPPED=")).ok();
+
+    restore();
+    site.paste(raise_tokens).ok();
+    site.paste(raise_tokens).ok();
+    let after_first_restore = next_token();
+
+    // The embedded file's command reads the time in whole seconds.
+    std::thread::sleep(Duration::from_secs(2));
+    restore();
+    site.paste(raise_tokens).ok();
+    assert_in_range("the token after the second restore", next_token(), after_first_restore + 1..);
+
+    // An operator may have raised a token beyond the time.
+    site.paste("dynamo-elector --fence-record repair migrate --yes --above 1000000000000000000").ok();
+    site.paste("export DYNAMO_ELECTOR_FENCE_RECORD=true").ok();
+    site.paste(raise_tokens).ok();
+    assert_in_range("the token that was large", next_token(), 1_000_001_000_000_000_000..);
+}
+
+#[test]
+fn tokens_rise_with_each_restore_of_one_backup() {
+    let site = Site::on_ministack();
+    let restore = || {
+        site.paste("aws dynamodb delete-table --table-name locks-2 || true").ok();
+        site.paste(&block("restore-table-from-backup")).ok();
+    };
+
+    assert_tokens_rise_with_each_restore(&site, &block("create-backup"), restore, &block("ADD fencingToken"));
 }
 
 /// MiniStack restores the present state, whatever the time is.

@@ -25,7 +25,7 @@ static TOOLS: LazyLock<PathBuf> = LazyLock::new(|| {
 const KEEP_VARIABLES: &str = r"
     touch variables
     . ./variables
-    trap 'declare -p BACKUP DYNAMO_ELECTOR_TABLE STOPPED TIME > variables 2> /dev/null || true' EXIT
+    trap 'declare -p ${!DYNAMO_ELECTOR_@} BACKUP STOPPED TIME > variables 2> /dev/null || true' EXIT
 ";
 
 pub(crate) struct Site {
@@ -57,6 +57,9 @@ impl Site {
             ("NO_PROXY", "127.0.0.1".to_owned()),
         ];
         let site = Self { place, store, _ministack: Some(ministack) };
+
+        // MiniStack loads its DynamoDB at the first request. The AWS CLI waits longer for that than dynamo-elector.
+        site.paste("aws dynamodb list-tables").ok();
         site.paste("dynamo-elector table create").ok();
         site
     }
