@@ -297,10 +297,10 @@ class OutlivingWork(WithLoop):
 
     async def echo_of_child_under_next_holder(self, is_killed):
         with self.assertRaises(Lost):
-            async with self.asynchronous.lock("k", wait=20, ttl=1):
+            async with self.asynchronous.lock("k", wait=20, ttl=2):
                 child = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
                 try:
-                    time.sleep(1.5)  # loses the lease
+                    time.sleep(2.5)  # loses the lease
                     await child.wait()
                 finally:
                     if is_killed and child.returncode is None:

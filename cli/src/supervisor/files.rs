@@ -29,7 +29,7 @@ pub(crate) struct FileOptions {
     /// Like --leader-file, but it contains the fencing token. The command gets its path in `ELECTION_TOKEN_FILE`.
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(std::path::absolute))]
     pub(crate) token_file: Option<PathBuf>,
-    /// An empty file that exists while this process leads. It stays if the guard process is killed too.
+    /// An empty file that exists while this process leads. It stays if the guard process dies too.
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().try_map(std::path::absolute))]
     leader_file: Option<PathBuf>,
 }

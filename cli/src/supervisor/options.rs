@@ -25,7 +25,7 @@ pub(crate) struct StopOptions {
     #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
     pub(crate) grace: Option<Duration>,
     /// How long to keep the lease after the command's last process has exited, so that requests in flight can finish.
-    /// A crash, an outage or a second signal cuts it short.
+    /// A crash or outage shortens it.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = crate::input::duration)]
     pub(crate) settle: Duration,
     /// Lets the command gain privileges, for example with `sudo`. Without CAP_KILL, a process that changes its user
