@@ -74,29 +74,31 @@ async fn few_reads_fail_while_one_of_two_servers_gives_errors() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: the gate runs it"]
 async fn one_error_costs_no_lock_if_new_connections_fail_right_after_the_trial() {
-    const LOCKS: usize = 200;
-    const CONNECTIONS: usize = 30;
+    // A client that gave up its pool would keep only the trial's connection, which is too slow to renew all these locks
+    // in time. A long round trip achieves that with few locks. Hundreds of locks would expire on a busy machine anyway.
+    const LOCKS: usize = 40;
+    const FAR: Distance = Distance { round_trip: Duration::from_millis(300), delays_handshakes: false };
+    let timing = Timing::default();
     let _descriptors = crate::reserve_descriptors(140).await;
 
     let next_request_fails = Arc::new(AtomicBool::new(false));
     let trial_arrived = Arc::new(Notify::new());
     let server = failing_server(fail_once(Arc::clone(&next_request_fails), Arc::clone(&trial_arrived)));
-    let server = server.open_port(DISTANCE);
+    let server = server.open_port(FAR);
     let locks = client(&server).await;
 
     let acquisitions =
         futures::stream::iter(0..LOCKS).map(async |number| locks.acquire(format!("lock-{number}")).await);
     let held: Vec<_> = acquisitions.buffered(16).map(Result::unwrap).collect().await;
-    while server.open_connections() < CONNECTIONS {
-        read_at_once(&locks, CONNECTIONS).await;
-    }
+    // These reads open as many connections as the heartbeats can keep busy.
+    read_at_once(&locks, LOCKS).await;
 
     next_request_fails.store(true, Ordering::Relaxed);
     // After an error, the client tries a request on a new connection (a *trial*). A timeout is ignored here, because a
     // client that makes no trial must keep its locks too.
-    _ = timeout(Timing::default().heartbeat(), trial_arrived.notified()).await;
+    _ = timeout(timing.heartbeat() * 2, trial_arrived.notified()).await;
     server.set_faults(Faults { new_connections: NewConnections::AreRefused, ..Faults::default() });
-    sleep(Timing::default().lease() + Timing::default().heartbeat()).await;
+    sleep(timing.lease() + timing.heartbeat()).await;
 
     let lost_locks = held.iter().filter(|lock| !lock.is_valid()).count();
     assert_eq!(lost_locks, 0, "of {LOCKS} locks");
