@@ -133,7 +133,8 @@ fn loops_do_not_print_done_after_an_error() {
     ] {
         let _case = case!(fault, block);
 
-        let done = site.paste(&format!("{fault}\n{block}"));
+        // A terminal goes on after an error, so the block must stop by itself.
+        let done = site.paste(&format!("set +e\n{fault}\n{block}"));
 
         assert_ne!(done.code, 0);
         assert_lacks(done.stdout, "done");
