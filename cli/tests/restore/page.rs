@@ -2,16 +2,13 @@
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
 
-/// The only code block of the page that contains `text`, without the indentation of a list item.
+/// The only code block of the page that contains `text`.
 #[track_caller]
 pub(crate) fn block(text: &str) -> String {
     let blocks: Vec<&str> = PAGE.split("```").skip(1).step_by(2).filter(|block| block.contains(text)).collect();
     assert_eq!(blocks.len(), 1, "the number of code blocks that contain `{text}`");
 
-    // The last line has only the indentation of the closing fence.
-    let (code, indentation) = blocks[0].strip_prefix("sh\n").unwrap().rsplit_once('\n').unwrap();
-    let lines: Vec<&str> = code.lines().map(|line| line.strip_prefix(indentation).unwrap()).collect();
-    lines.join("\n")
+    blocks[0].strip_prefix("sh\n").unwrap().trim().to_owned()
 }
 
 /// The first command in the page's prose that contains `text`.
