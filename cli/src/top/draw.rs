@@ -21,6 +21,7 @@ const MIN_HEIGHT_WITHOUT_DETAILS: u16 = 8;
 /// In a terminal with fewer columns than this, the table shows only the name, the leader and the lease.
 const MIN_WIDE_WIDTH: u16 = 70;
 const LEASE_BAR_WIDTH: usize = 8;
+const MIN_TOKEN_WIDTH: u16 = 6;
 
 pub(super) fn draw(frame: &mut Frame<'_>, screen: &mut ElectionsScreen) {
     if let Some(jobs) = &screen.jobs {
@@ -83,11 +84,13 @@ fn title(screen: &ElectionsScreen, width: u16) -> Paragraph<'static> {
 fn draw_table(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
     let is_wide = area.width >= MIN_WIDE_WIDTH;
     let rows = screen.elections.iter().map(|election| row(election, is_wide));
+    let token_width = token_width(&screen.elections);
+    let token_title = format!("{:>width$}", "TOKEN", width = usize::from(token_width));
     let widths: &[Constraint] = if is_wide {
         &[
             Constraint::Fill(4),
             Constraint::Fill(3),
-            Constraint::Length(6),
+            Constraint::Length(token_width),
             Constraint::Length(18),
             Constraint::Length(10),
         ]
@@ -95,7 +98,7 @@ fn draw_table(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
         &[Constraint::Fill(1), Constraint::Fill(1), Constraint::Length(8)]
     };
     let titles = if is_wide {
-        &["  NAME", "LEADER", " TOKEN", "LEASE", "HEARTBEAT"][..]
+        &["  NAME", "LEADER", &token_title, "LEASE", "HEARTBEAT"][..]
     } else {
         &["  NAME", "LEADER", "LEASE"]
     };
@@ -105,6 +108,13 @@ fn draw_table(frame: &mut Frame<'_>, screen: &ElectionsScreen, area: Rect) {
         .header(Row::new(titles.iter().copied()).dim())
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
     frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(Some(screen.selected_row())));
+}
+
+/// The width of a column that fits every fencing token, because a truncated token would look like a smaller one.
+fn token_width(elections: &[ElectionSnapshot]) -> u16 {
+    let largest = elections.iter().filter_map(|election| election.fencing_token).max().unwrap_or_default();
+    let digits = u16::try_from(largest.to_string().len()).unwrap_or(u16::MAX);
+    digits.max(MIN_TOKEN_WIDTH)
 }
 
 fn row(election: &ElectionSnapshot, is_wide: bool) -> Row<'static> {

@@ -81,6 +81,40 @@ async fn leaders_are_shown_and_record_text_is_escaped_at_all_sizes() {
 }
 
 #[tokio::test]
+async fn fencing_token_of_any_length_is_shown_whole() {
+    let (view, _leader) = view().await;
+    let mut screen = ElectionsScreen::new(view);
+    screen.update();
+
+    for digits in 1..=20 {
+        let token = &"17989798400012345678"[..digits];
+        screen.elections.last_mut().unwrap().fencing_token = Some(token.parse().unwrap());
+
+        for width in [70, 80, 120] {
+            let text = render_without_update(&mut screen, width, 12);
+            assert!(text.contains(&format!("  {token}  ")), "{token}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn fencing_tokens_of_up_to_six_digits_move_no_column() {
+    let (view, _leader) = view().await;
+    let mut screen = ElectionsScreen::new(view);
+    screen.update();
+    let header = "  NAME                  LEADER             TOKEN  LEASE               HEARTBEAT ";
+
+    for token in [None, Some(1), Some(999_999)] {
+        for election in &mut screen.elections {
+            election.fencing_token = token;
+        }
+
+        let text = render_without_update(&mut screen, 80, 12);
+        assert!(text.contains(header), "{token:?}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn chart_counts_lost_leases() {
     let (view, _leader) = view().await;
     let mut screen = ElectionsScreen::new(view);

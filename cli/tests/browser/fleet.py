@@ -1,6 +1,7 @@
 """Processes of `dynamo-elector` on one table in a file, for pages and pictures."""
 import signal
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -21,12 +22,12 @@ class Fleet:
         log = (self.place / "log").open("a")
         self.processes[owner] = subprocess.Popen([*self.words, "--owner", owner, *words], stderr=log, stdout=log)
 
-    def serve(self, owner: str, *names: str) -> str:
+    def serve(self, owner: str, *names: str, extra_options: Sequence[str] = ()) -> str:
         """A sidecar. Returns its URL, as soon as it responds."""
         address = f"127.0.0.1:{free_port()}"
         names = [word for name in names for word in ("--name", name)]
         options = ["--drain", "50ms", "--api-token-file", self.place / "token"]
-        options += ["--advertise", f"http://{owner}.example:8080"]
+        options += ["--advertise", f"http://{owner}.example:8080", *extra_options]
         self.start(owner, "serve", "--listen", address, *options, *names)
         wait_for(owner, lambda: ask(f"http://{address}/v1/elections"))
         return f"http://{address}"

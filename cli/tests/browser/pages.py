@@ -62,6 +62,15 @@ await load();
 window.fetch = read;
 return [document.title, loaded === before, main.textContent.includes("Bad gateway")];
 """
+# For each place that shows a text, the number of lines that the text takes.
+LINES_OF_TEXT = """
+const places = [...document.querySelectorAll('td, dd')].filter((place) => place.textContent === arguments[0]);
+return places.map((place) => {
+  const range = document.createRange();
+  range.selectNodeContents(place);
+  return range.getClientRects().length;
+});
+"""
 CHECK = """
 const report = await new ace.Checker().check(document, ['WCAG_2_2']);
 return report.results.filter(({ value }) => value[0] === 'VIOLATION' && value[1] === 'FAIL')
@@ -256,6 +265,23 @@ def check_looks(browser: Browser, tab: str) -> None:
     assert len(backgrounds) == 2, backgrounds
 
 
+def check_long_token(browser: Browser, fleet: Fleet) -> None:
+    """A fencing token as after a restore stays on one line, because its first line would look like a smaller token."""
+    token = 1798979840001
+    repair = ["--fence-record", "repair", "restored", "--yes", "--above", str(token - 1)]
+    subprocess.run([*fleet.words, *repair], check=False, capture_output=True)
+    url = fleet.serve("web-d", "restored", extra_options=["--fence-record"])
+
+    for path in ("/ui/", "/ui/election?name=restored"):
+        tab = browser.open(url + path, "window")
+        for width in (320, 375, 780, 900, 1200):
+            browser.look(width, 800, "light")
+            lines = wait_for("the fencing token", lambda: browser.run(tab, LINES_OF_TEXT, str(token)))
+            assert set(lines) == {1}, f"{path} at {width}: {lines}"
+            page_width = browser.run(tab, "return document.documentElement.scrollWidth")
+            assert page_width <= width, f"{path} at {width}: {page_width}"
+
+
 def check_isolation(browser: Browser, tab: str, hosts: set[str]) -> None:
     """Text of records is text. The page asks no other host, logs no error, and runs no script but its own."""
     assert HOSTILE in browser.run(tab, "return document.body.textContent")
@@ -310,6 +336,7 @@ def main() -> None:
             check_keyboard(browser, tab)
             check_looks(browser, tab)
         check_proxy(browser, urls[0])
+        check_long_token(browser, fleet)
         print(f"{len(pages)} pages in {time.monotonic() - start:.0f} s")
     finally:
         if browser:

@@ -85,7 +85,7 @@ fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Markup {
             }
             div {
                 dt { "Fencing token" }
-                dd { @if let Some(token) = election.fencing_token { (token) } @else { "–" } }
+                dd.token { @if let Some(token) = election.fencing_token { (token) } @else { "–" } }
             }
             @if let Some(lease) = election.lease { div { dt { "Lease" } dd { (lease_bar(lease)) } } }
             div { dt { "Last heartbeat" } dd { (last_heartbeat(election)) } }
@@ -178,7 +178,7 @@ fn term_row(term: &Term, colour: usize, is_lock: bool) -> Markup {
                 }
                 (term.title())
             }
-            td.number role="cell" data-title="Fencing token" {
+            td.number.token role="cell" data-title="Fencing token" {
                 @if let Some(token) = term.fencing_token { (token) } @else { "–" }
             }
             td role="cell" data-title="Began" {

@@ -222,7 +222,7 @@ fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
                     (last_checked(election))
                 },
             }
-            td.number role="cell" data-title="Fencing token" {
+            td.number.token role="cell" data-title="Fencing token" {
                 @if let Some(token) = election.fencing_token { (token) } @else { "–" }
             }
             td role="cell" data-title="Lease" {

@@ -126,7 +126,7 @@ fn without_tags(fragment: &str) -> String {
 /// What a web page says about the election. `page` is the HTML of the table's overview or of the election's own page.
 pub(super) fn of_page(page: &str) -> Vec<Claim> {
     let Some(leader) = between(page, "data-leader=\"", "\"") else { return Vec::new() };
-    let token = between(page, "<dt>Fencing token</dt><dd>", "<")
+    let token = between(page, "<dt>Fencing token</dt><dd class=\"token\">", "<")
         .or_else(|| between(page, "data-title=\"Fencing token\">", "<"));
     let read_age = page.split_once("checked <time").and_then(|(_, time)| between(time, "data-ago=\"", "\""));
     let read_age = read_age.and_then(|age| age.parse().ok()).unwrap_or(0);
