@@ -1,8 +1,8 @@
 //! `status`, `is-leader` and `list`.
 
-use dynamo_elector_rig::checks::assert_contains;
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Done, Place, exit};
+use dynamo_elector_rig::cli::{Done, Place, exit, on_terminal};
 use serde_json::{Value, json};
 
 use crate::support::{column, untrusted_url};
@@ -145,4 +145,22 @@ fn list_finds_a_name_with_brackets() {
     table.run("lock jobs[1] -- true").ok();
 
     assert_contains(table.run("list jobs[1]").ok().stdout, "jobs[1]  released");
+}
+
+/// Tables wrap their cells to fit a terminal, and the first line of a wrapped token would look like a smaller token.
+#[test]
+fn long_fencing_token_stays_on_one_line_of_a_terminal() {
+    let name = "payments/nightly-billing";
+
+    for token in [1_798_979_840_001_u64, 1_798_979_840_001_234_567] {
+        let table = Place::with_table();
+        table.run(&format!("--fence-record repair {name} --yes --above {}", token - 1));
+        let owner = "billing-7d9f8c6b5d-x2k4p";
+        table.run(&format!("--fence-record --owner {owner} run {name} --on-success exit -- true")).ok();
+
+        for line in [format!("status {name}"), "list".to_owned(), format!("history {name}")] {
+            let _case = case!(line);
+            assert_contains(on_terminal(&table, "1", &line, "").stdout, &token.to_string());
+        }
+    }
 }
