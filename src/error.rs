@@ -12,7 +12,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
 pub enum ErrorKind {
     /// A setting or an argument is invalid: either nothing was sent, or DynamoDB rejected the data. Change the input.
     InvalidInput,
-    /// The table does not exist. Create it.
+    /// The table does not exist. Create a first table, but restore a deleted one from its backup.
     TableMissing,
     /// The table's keys differ from the client's settings, or it is a global table with eventual consistency (MREC),
     /// which can't guarantee mutual exclusion.

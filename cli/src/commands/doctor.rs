@@ -231,7 +231,10 @@ pub(crate) async fn check_table(
         Ok(report) => report,
         Err(error) => {
             let fix = match error.kind() {
-                ErrorKind::TableMissing => findings.command("table create"),
+                ErrorKind::TableMissing => format!(
+                    "restore a deleted table from its backup, or create a first table: {}",
+                    findings.command("table create")
+                ),
                 ErrorKind::TableIncompatible => "set --partition-key and --sort-key, or use another --table".to_owned(),
                 ErrorKind::TableNotReady => format!("aws dynamodb wait table-exists --table-name {name}"),
                 _ => return Err(error),

@@ -36,7 +36,8 @@ impl TableLocation {
         };
         Some(format!(
             "no such table {location}; check {settings} and --table first, because a second table allows a second \
-             leader; if they are right, run `table create` with the same options"
+             leader; if they are right, restore a deleted table from its backup, or create a first table by running \
+             `table create` with the same options"
         ))
     }
 }

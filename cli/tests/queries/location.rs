@@ -36,6 +36,37 @@ fn missing_table_names_the_region_and_asks_to_check_it_first() {
     }
 }
 
+/// An empty table in place of a deleted one would lose the fencing tokens and the records of jobs.
+#[test]
+fn missing_table_is_to_be_restored_unless_it_is_the_first() {
+    let aws = Aws::start();
+
+    for (line, code) in [
+        ("status e", exit::UNKNOWN),
+        ("list --json", exit::UNKNOWN),
+        ("lock k -- true", exit::OWN_ERROR),
+        ("run e -- true", exit::OWN_ERROR),
+        ("table check", exit::NO),
+        ("doctor --json", exit::NO),
+    ] {
+        let _case = case!(line);
+        let done = aws.run(&format!("--table other {line}")).ends_with(code);
+
+        let advice = "restore a deleted table from its backup, or create a first table by running `table create`";
+        assert_contains(done.stdout + &done.stderr, advice);
+    }
+}
+
+#[test]
+fn table_that_is_being_deleted_is_to_be_restored() {
+    let aws = Aws::start();
+    aws.edit_responses(|body| body.replace("ACTIVE", "DELETING"));
+
+    let report = aws.run("table check").ends_with(exit::NO).stdout;
+
+    assert_contains(report, "is being deleted: wait until it is gone, and restore it from its backup");
+}
+
 #[test]
 fn error_about_an_option_names_its_variable_unless_the_option_was_typed() {
     let error_with = |variable: &str, value: &str, line: &str| {
