@@ -38,3 +38,20 @@ fn missing_file_replaces_neither_the_table_nor_the_backup() {
     site.paste(&block(".restore")).ok();
     assert_eq!(next_token(), "3\n");
 }
+
+/// The engine creates its file with the same mode.
+#[test]
+fn only_the_owner_can_read_the_backup_and_the_restored_file() {
+    let site = Site::with_embedded_file();
+    let paste_with_usual_umask = |text| site.paste(&format!("umask 022\n{}", block(text)));
+    let mode = |file| site.paste(&format!("stat --printf %a {file}")).ok().stdout;
+
+    // If this attempt left an empty file, the backup would keep that file's mode.
+    assert_ne!(paste_with_usual_umask(".restore").code, 0);
+    paste_with_usual_umask(".backup").ok();
+    assert_eq!(mode("backup.db"), "600");
+
+    site.paste("rm locks.db*").ok();
+    paste_with_usual_umask(".restore").ok();
+    assert_eq!(mode("locks.db"), "600");
+}

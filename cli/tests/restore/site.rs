@@ -14,6 +14,9 @@ use crate::page::block;
 /// The timeout of a wait, which may include a lease and a poll for operators' requests on a busy host.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// A time zone that has summer time on every day of the year. During summer time, jq 1.6 reads a UTC time an hour late.
+const ALWAYS_SUMMER_TIME: &str = "STD0DST,0/0,J365/25";
+
 /// The folder with `aws` and `ministack`.
 static TOOLS: LazyLock<PathBuf> = LazyLock::new(|| {
     let mut tool = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/tool"));
@@ -76,6 +79,7 @@ impl Site {
         let mut shell = Command::new("bash");
         copy_environment(&program(), &mut shell);
         shell.envs(self.store.clone()).env("PATH", path).current_dir(self.place.path());
+        shell.env("TZ", ALWAYS_SUMMER_TIME);
         shell.args(["-e", "-c", script]);
         shell
     }
