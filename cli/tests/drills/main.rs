@@ -11,6 +11,7 @@
 
 mod cloudwatch;
 mod coverage;
+mod fencing_tokens;
 #[path = "../packaging/filter_pattern.rs"]
 mod filter_pattern;
 mod healthy;

@@ -17,6 +17,7 @@ pub(crate) const NAME: &str = "billing";
 /// The owner names of the two replicas that most drills start.
 pub(crate) const REPLICAS: [&str; 2] = ["web-1", "web-2"];
 pub(crate) const RUN_WORKER: &str = "dynamo-elector run billing -- sh worker";
+pub(crate) const RUN_WITH_FENCE_RECORD: &str = "dynamo-elector run billing --fence-record -- sh worker";
 /// The id of the operator's access key. The replicas sign their requests with other keys.
 pub(crate) const OPERATOR_KEY: &str = "OPERATOR";
 
@@ -232,6 +233,15 @@ impl Site {
     #[track_caller]
     pub(crate) fn wait_for_work(&self) {
         self.wait_for_work_in("journal");
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for_work_with_token_above(&self, fencing_token: u64) {
+        eventually("a higher fencing token", || {
+            let latest = self.aws.table.effects().pop().map(|effect| effect.token);
+            if latest > Some(fencing_token) { Ok(()) } else { Err(latest) }
+        });
+        self.wait_for_work();
     }
 
     /// Waits for two new lines in a journal, and checks that no two terms overlap in that journal.
