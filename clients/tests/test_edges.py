@@ -8,6 +8,7 @@ import logging
 import math
 import os
 import pickle
+import re
 import signal
 import subprocess
 import sys
@@ -433,6 +434,59 @@ with elector.term("exit", wait=20):
         self.assertEqual(self.python(script).wait(), 0)
         for name in ["child", "exit"]:
             wait_for(name, lambda name=name: "work_ended" in self.fleet.run("history", name, "--json").stdout, 10)
+
+
+class ChildOfSynchronousWork(WithSidecar):
+    """The remedy of docs/guarantees.md, as printed. The tests also show that the child goes on under `wait()`."""
+
+    timing = "default"
+
+    def printed_loop(self):
+        [loop] = re.findall(r"`(while child\..*?)`", (ROOT / "docs/guarantees.md").read_text())
+        return loop
+
+    def hand_off(self):
+        self.fleet.start("operator", "dynamo-elector", "resign", "e")
+
+    def kill_sidecar(self):
+        self.fleet.kill(self.sidecar)
+
+    def echo_of_child_under_next_leader(self, waiting, end_term):
+        children = []
+
+        def work():
+            with contextlib.suppress(Lost), self.elector.term("e", wait=20) as lease:
+                child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                children.append(child)
+                try:
+                    exec(waiting, {"child": child, "lease": lease})
+                finally:
+                    child.kill()
+
+        self.fleet.sidecar("b")
+        next_elector = Elector(f"unix:{self.fleet.replica('b')}/elector.sock")
+        working = self.stack.enter_context(ThreadPoolExecutor()).submit(work)
+        [child] = wait_for("the child", lambda: children)
+        self.addCleanup(child.kill)
+
+        end_term()
+        with next_elector.term("e", wait=60):
+            echo, _ = child.communicate(b"a step")
+
+        working.result()
+        return echo
+
+    def test_loop_ends_the_child_at_a_handoff(self):
+        self.assertEqual(self.echo_of_child_under_next_leader(self.printed_loop(), self.hand_off), b"")
+
+    def test_loop_ends_the_child_if_the_sidecar_dies(self):
+        self.assertEqual(self.echo_of_child_under_next_leader(self.printed_loop(), self.kill_sidecar), b"")
+
+    def test_wait_leaves_the_child_at_a_handoff(self):
+        self.assertEqual(self.echo_of_child_under_next_leader("child.wait()", self.hand_off), b"a step")
+
+    def test_wait_leaves_the_child_if_the_sidecar_dies(self):
+        self.assertEqual(self.echo_of_child_under_next_leader("child.wait()", self.kill_sidecar), b"a step")
 
 
 if __name__ == "__main__":
