@@ -193,6 +193,9 @@ impl Script {
     }
 }
 
+/// How long a leader may take to open the connections that its case needs.
+const OPENING_LIMIT: Duration = Duration::from_secs(120);
+
 /// A leader with a server of its own.
 struct Leader {
     server: Server,
@@ -227,9 +230,21 @@ impl Leader {
         self.server.set_faults(Faults { response_delay: Duration::from_millis(200), ..Faults::default() });
 
         // The client knows that a connection works only once that connection has carried a request.
-        while self.server.open_connections() < count || self.script.lock().used_connections.len() < count {
-            self.read_at_once(count).await;
-        }
+        let used_connections = || self.script.lock().used_connections.len();
+        let opening = async {
+            while self.server.open_connections() < count || used_connections() < count {
+                self.read_at_once(count).await;
+            }
+        };
+
+        let opened = timeout(OPENING_LIMIT, opening).await;
+        assert!(
+            opened.is_ok(),
+            "the set-up needs {count} connections, but after {OPENING_LIMIT:?}, {} are open and {} have carried a \
+             request: the host may be too slow for the reads to overlap",
+            self.server.open_connections(),
+            used_connections(),
+        );
     }
 
     async fn send_traffic(&self, traffic: Traffic) {
