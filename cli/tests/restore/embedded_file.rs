@@ -55,3 +55,17 @@ fn only_the_owner_can_read_the_backup_and_the_restored_file() {
     paste_with_usual_umask(".restore").ok();
     assert_eq!(mode("locks.db"), "600");
 }
+
+/// The last client to close the file locks it for a moment.
+#[test]
+fn backup_waits_while_the_file_is_locked() {
+    let site = Site::with_embedded_file();
+    site.paste("true").ok();
+    let lock_file = "'PRAGMA locking_mode=EXCLUSIVE; BEGIN EXCLUSIVE' '.shell echo > locked; sleep 2'";
+    let _client = site.start(&format!("sqlite3 locks.db {lock_file}"));
+    site.place.wait_for_line("locked", "");
+
+    site.paste(&block(".backup")).ok();
+
+    assert_eq!(site.paste("sqlite3 backup.db 'SELECT count(*) FROM locks'").ok().stdout, "0\n");
+}
