@@ -102,7 +102,7 @@ fn election_that_is_not_paused_loses_the_raised_token_to_an_earlier_claim() {
 }
 
 #[test]
-fn election_with_a_working_leader_gets_the_raised_token() {
+fn election_gets_the_raised_token_with_a_leader_a_fence_record_or_no_record() {
     let site = Site::unmonitored().with_replicas(RUN_WORKER);
     site.wait_for_work();
 
@@ -120,6 +120,15 @@ fn election_with_a_working_leader_gets_the_raised_token() {
     operator.run_and_confirm(&site, "repair").ok();
     operator.run(&site, "resume").ok();
     site.wait_for_work_with_token_above(HIGHEST);
+
+    // In a third deployment, no replica runs that would recreate the deleted record.
+    let site = Site::unmonitored();
+
+    operator.run(&site, "-- true").ok();
+    operator.run_and_confirm(&site, "pause").ok();
+    operator.run(&site, "update-item").ok();
+    operator.run(&site, "resume").ok();
+    site.with_replicas(RUN_WORKER).wait_for_work_with_token_above(HIGHEST);
     operator.assert_ran_all("leaderelectiontokenregressed");
 }
 
