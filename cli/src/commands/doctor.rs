@@ -231,10 +231,7 @@ pub(crate) async fn check_table(
         Ok(report) => report,
         Err(error) => {
             let fix = match error.kind() {
-                ErrorKind::TableMissing => format!(
-                    "restore a deleted table from its backup, or create a first table: {}",
-                    findings.command("table create")
-                ),
+                ErrorKind::TableMissing => findings.command("table create"),
                 ErrorKind::TableIncompatible => "set --partition-key and --sort-key, or use another --table".to_owned(),
                 ErrorKind::TableNotReady => format!("aws dynamodb wait table-exists --table-name {name}"),
                 _ => return Err(error),
@@ -244,7 +241,13 @@ pub(crate) async fn check_table(
             if error.kind() != ErrorKind::TableMissing {
                 what = format!("{}: {what}", store.describe_table());
             }
-            findings.problem("table", what, "No process can lead without its table.", fix);
+            let why = if error.kind() == ErrorKind::TableMissing {
+                "No process can lead without its table. The fix is only for a first table: restore a deleted one, or \
+                 its fencing tokens start over."
+            } else {
+                "No process can lead without its table."
+            };
+            findings.problem("table", what, why, fix);
             return Ok(false);
         }
     };

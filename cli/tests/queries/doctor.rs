@@ -40,8 +40,8 @@ fn doctor_names_the_command_that_helps() {
     assert_eq!(fix(&without_record, "record").unwrap(), "dynamo-elector list --embedded locks.db");
 
     let without_table = table.run("--table other doctor").ends_with(exit::NO);
-    assert_contains(&without_table.stdout, "fix: restore a deleted table from its backup, or create a first table");
-    assert_contains(&without_table.stdout, "dynamo-elector table create --table other");
+    assert_contains(&without_table.stdout, "The fix is only for a first table: restore a deleted one");
+    assert_contains(without_table.stdout, "fix: dynamo-elector table create --table other");
 }
 
 #[test]

@@ -29,8 +29,7 @@ async fn check_finds_what_is_wrong_with_the_table() {
     assert_result(&table.run("table check --json").ok(), "table", "ok");
 
     let missing_table = table.run("--table other table check").ends_with(exit::NO);
-    assert_contains(&missing_table.stdout, "fix: restore a deleted table from its backup, or create a first table");
-    assert_contains(&missing_table.stdout, "dynamo-elector table create --table other");
+    assert_contains(missing_table.stdout, "fix: dynamo-elector table create --table other");
 
     let wrong_key = table.run("--partition-key id table check --json").ends_with(exit::NO);
     assert_result(&wrong_key, "table", "problem");
