@@ -38,7 +38,7 @@ pub(crate) use clock::boot_time;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
     AfterTerm, CommandOutcome, LeftoverPolicy, OnSuccess, PrespawnPlanner, PrespawnStep, Restart, RestartLimit,
-    RestartPolicy, RunningCommand, exit_of_lock,
+    RestartPolicy, RunningCommand, TermEnd, exit_of_lock,
 };
 pub(crate) use driver::{BackgroundProcesses, LiveCommands, Supervisor};
 pub(crate) use files::LeaderFiles;

@@ -134,6 +134,17 @@ impl TermRunner {
         view: &LeadershipView,
         work: impl Future<Output = anyhow::Result<T>> + Send,
     ) -> anyhow::Result<T> {
+        self.run_and_inspect(view, work, |_| {}).await
+    }
+
+    /// Like [`run`](Self::run), but passes the result to `inspect` before the wait for `--settle`. The elector drops
+    /// this future if the lease is lost during that wait.
+    pub(crate) async fn run_and_inspect<T: Send>(
+        &self,
+        view: &LeadershipView,
+        work: impl Future<Output = anyhow::Result<T>> + Send,
+        inspect: impl FnOnce(&anyhow::Result<T>) + Send,
+    ) -> anyhow::Result<T> {
         let term_guard = view.guard(Arc::clone(&self.term_lock).lock_owned()).await?;
 
         // The elector may drop this future if the lease is lost, so the end of the term is signalled by drops. Dropping
@@ -156,6 +167,7 @@ impl TermRunner {
         }
 
         let result = self.lead(view, work).await;
+        inspect(&result);
         self.command.settle(view).await;
         result
     }

@@ -23,6 +23,7 @@ mod lock;
 mod log;
 mod once;
 mod run;
+mod settle;
 mod shards;
 mod stop_requests;
 mod stop_signals;
