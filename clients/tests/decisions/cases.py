@@ -19,6 +19,8 @@ The work of a case is a list of these steps:
 The expected decisions are, in their order, each with its time if that matters:
 
     acquire, renew, release, release failed    requests. `renew` is compared only in cases that expect one
+    kept earlier grant                         the client asks again while the connection of its last grant is open. An
+                                               auto-started sidecar would renew that lock, so no case expects this
     step, stopping, lost                       the work has reached `step`, or the end of `await`
     told to stop                               `sleep` has returned false
     cancelled                                  asyncio has cancelled the work
@@ -51,6 +53,7 @@ OUTAGE = answer(503, error="the table does not respond")
 WRONG_SETTING = answer(500, error="there is no such table")
 SILENCE = answer(200, after=1e6)
 HANG_UP = {"after": 0, "text": ""}
+TRUNCATED_GRANT = {"after": 0, "text": grant()["text"][:-10]}
 
 
 @dataclass
@@ -132,6 +135,24 @@ ACQUIRING = [
         "0 acquire, 9 renew, 9 release, 9 Unavailable",
         acquire={0: grant(after=9)},
         renew={0: GONE},
+    ),
+    Case(
+        "grant that can't be renewed or released is left to expire",
+        "step",
+        "0 acquire, 9 release, acquire, step, release, done",
+        options={"wait": 30},
+        is_auto_started=True,
+        acquire={0: grant(after=9), 9: grant()},
+        renew={0: HANG_UP},
+        release={0: HANG_UP, 9.05: answer(204)},
+    ),
+    Case(
+        "grant that can't be read is left to expire",
+        "step",
+        "0 acquire, acquire, step, release, done",
+        options={"wait": 30},
+        is_auto_started=True,
+        acquire={0: TRUNCATED_GRANT, 0.05: grant()},
     ),
     Case(
         "lease that has run out on its way runs no work",

@@ -42,6 +42,8 @@ class World(contextlib.ExitStack):
         #: When each connection without a request was accepted.
         self.unread = {}
         self.answers = []
+        #: For each name, the connection of its latest request for the lease.
+        self.acquire_connections = {}
 
         self.address = f"unix:{self.enter_context(tempfile.TemporaryDirectory())}/socket"
         self.listener = self.enter_context(socket.socket(socket.AF_UNIX))
@@ -128,13 +130,25 @@ class World(contextlib.ExitStack):
         due = [answer for answer in self.answers if answer[0] <= self.now]
         self.answers = [answer for answer in self.answers if answer[0] > self.now]
         for _, connection, text in due:
-            with contextlib.suppress(BrokenPipeError), connection:  # The client may have given up.
+            with contextlib.suppress(OSError):  # The client may have given up.
                 connection.sendall(text.encode())
+                connection.shutdown(socket.SHUT_WR)
+            if not text.startswith("HTTP/1.0 201"):
+                connection.close()
 
     def on_request(self, connection, request):
         name = re.search(r"k\d+", request)[0]
         kind = "release" if request.startswith("DELETE") else "renew" if "/renew" in request else "acquire"
+        if kind == "acquire":
+            self.note_open_grant(name)
+            self.acquire_connections[name] = connection
         self.note(name, "release failed" if "failed=true" in request else kind)
         script = getattr(self.case, kind)
         answer = script[max(begin for begin in script if begin <= self.now)]
         self.answers.append((self.now + answer["after"], connection, answer["text"].replace("ID", name)))
+
+    def note_open_grant(self, name):
+        """Of the connections that have been answered, this sidecar keeps only that of a grant open."""
+        earlier = self.acquire_connections.get(name)
+        if earlier and earlier.fileno() != -1 and not has_data(earlier):
+            self.note(name, "kept earlier grant")

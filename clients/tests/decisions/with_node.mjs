@@ -21,6 +21,8 @@ class World {
   nowMs = 0;
   timers = new Set();
   io = new Set();
+  /** For each name, the connection of its latest request for the lease. */
+  acquireConnections = new Map();
 
   constructor(testCase) {
     this.case = testCase;
@@ -99,6 +101,7 @@ class Stream extends EventEmitter {
 
 /** As with a real socket, sending the request, reading the answer and reading its end take a turn of the loop each. */
 class Connection extends Stream {
+  isOpen = true;
   #cancel = () => {};
 
   write(request) {
@@ -108,6 +111,7 @@ class Connection extends Stream {
   end() {}
 
   destroy(error) {
+    this.isOpen = false;
     this.#cancel();
     if (error) this.emit("error", error);
   }
@@ -121,6 +125,10 @@ class Connection extends Stream {
     let kind = "acquire";
     if (request.includes("/renew")) kind = "renew";
     if (request.startsWith("DELETE")) kind = "release";
+    if (kind === "acquire") {
+      if (world.acquireConnections.get(name)?.isOpen) world.note(name, "kept earlier grant");
+      world.acquireConnections.set(name, this);
+    }
     world.note(name, request.includes("failed=true") ? "release failed" : kind);
 
     const answer = byTime(world.case[kind]).findLast(({ fromMs }) => fromMs <= world.nowMs).value;
