@@ -1,9 +1,10 @@
 //! How `cron` handles the background processes of jobs, edits of the crontab, failed runs, and operator requests.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, finish, wait_until};
 use jiff::Timestamp;
 use rustix::process::{Signal, test_kill_process};
 use serde_json::Value;
@@ -215,6 +216,65 @@ fn run_that_a_deploy_interrupts_is_told_before_the_program_ends() {
     let mut reports = place.lines("reports");
     reports.retain(|report| !report.starts_with("missed"));
     assert_eq!(reports, ["interrupted|j|web-1|143|1|stopped at the end of the term, with exit code 143|working+"]);
+}
+
+/// More failures than hooks may run concurrently, so that some wait in the queue.
+const FAILURES: usize = 6;
+
+/// Starts `cron` with an `--on-failure` that hangs, and waits until [`FAILURES`] runs have failed.
+fn fail_with_hanging_hook(hook_timeout: &str) -> (Place, Running) {
+    let hook = ["--on-failure", "exec sleep 1000", "--hook-timeout", hook_timeout];
+    let options = [&hook[..], &["--log-format", "json", "--metrics", "emf"]].concat();
+    let (place, cron) = start_cron(&format!("#: name=j\n@manually {UNTIL_GO}; exit 7"), &options);
+    wait_for_job(&place, "j");
+
+    for _ in 0..FAILURES {
+        place.run("jobs e trigger j").ok();
+    }
+    place.write("go", "");
+    wait_until("the failures", || log_entries_with(&place, "job_failure").len() == FAILURES);
+    (place, cron)
+}
+
+fn log_entries_with(place: &Place, text: &str) -> Vec<Value> {
+    let lines = place.lines("output");
+    lines.iter().filter(|line| line.contains(text)).map(|line| serde_json::from_str(line).expect(line)).collect()
+}
+
+#[track_caller]
+fn assert_each_hook_failure_is_logged_and_counted_once(place: &Place) {
+    const COUNTER: &str = "crontab_hook_failures_total";
+
+    let entries = log_entries_with(place, "--on-failure did not report this failure");
+    assert_eq!(entries.len(), FAILURES, "{entries:#?}");
+    let run_ids: BTreeSet<&str> = entries.iter().filter_map(|entry| entry["run_id"].as_str()).collect();
+    assert_eq!(run_ids.len(), FAILURES, "{entries:#?}");
+
+    let count: u64 = log_entries_with(place, COUNTER).iter().filter_map(|entry| entry[COUNTER].as_u64()).sum();
+    assert_eq!(count, FAILURES as u64);
+}
+
+/// The last hooks start during the shutdown, so the program's wait for them ends before their own timeout.
+#[test]
+fn hooks_that_outlast_the_shutdown_are_logged_and_counted() {
+    let (place, mut cron) = fail_with_hanging_hook("4s");
+
+    cron.signal(Signal::TERM);
+
+    assert_eq!(cron.code(), 0);
+    assert_each_hook_failure_is_logged_and_counted_once(&place);
+}
+
+#[test]
+fn hooks_that_a_second_signal_kills_are_logged_and_counted() {
+    let (place, mut cron) = fail_with_hanging_hook("1h");
+
+    cron.signal(Signal::TERM);
+    wait_until("the release", || place.state("e") == "released");
+    cron.signal_again(Signal::TERM);
+
+    assert_eq!(cron.code(), 0);
+    assert_each_hook_failure_is_logged_and_counted_once(&place);
 }
 
 #[test]
