@@ -1,9 +1,13 @@
 //! Reports and errors say which table they mean.
 
+use std::fs::File;
+
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, exit, finish, program};
+use dynamo_elector_rig::cli::{Place, Running, exit, finish, program};
 use serde_json::Value;
+
+use crate::viewer::{UI, Ui};
 
 #[test]
 fn reports_name_the_file() {
@@ -55,6 +59,31 @@ fn missing_table_is_to_be_restored_unless_it_is_the_first() {
         let advice = "restore a deleted table from its backup, or create a first table by running `table create`";
         assert_contains(done.stdout + &done.stderr, advice);
     }
+}
+
+/// The JSON log, `watch` and the web page can show the library's message without rewording it.
+#[test]
+fn table_that_is_deleted_under_a_running_process_is_to_be_restored() {
+    const ADVICE: &str = "restore a deleted table";
+    const ELECTION_PAGE: &str = "/ui/election?name=e";
+
+    let aws = Aws::start();
+    let _run = aws.table.logged(aws.command("--timing aggressive --log-format json run e -- sleep 600"));
+    aws.table.wait_for_line("output", "elected");
+    let ui = Ui::start(&aws.table, aws.command(UI));
+    ui.wait_for(ELECTION_PAGE, ">current<");
+
+    let mut watch = aws.command("--timing aggressive watch e");
+    let watched = File::create(aws.home().join("watched")).unwrap();
+    watch.stdout(watched.try_clone().unwrap()).stderr(watched);
+    let _watch = Running::start(watch);
+    aws.table.wait_for_line("watched", "");
+
+    aws.fail(|_| Some("ResourceNotFoundException"));
+
+    assert_contains(aws.table.wait_for_line("output", "no such table"), ADVICE);
+    assert_contains(aws.table.wait_for_line("watched", "no such table"), ADVICE);
+    assert_contains(ui.wait_for(ELECTION_PAGE, "no such table"), ADVICE);
 }
 
 #[test]
