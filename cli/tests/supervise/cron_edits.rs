@@ -268,6 +268,21 @@ fn restoring_one_of_two_lines_with_one_command_repeats_no_run() {
 }
 
 #[test]
+fn naming_the_second_of_two_lines_with_one_command_keeps_its_pause() {
+    let early = "0 0 6 1 1 * 2099 ./sync";
+    let late = "0 0 14 1 1 * 2099 ./sync";
+    let (place, cron) = start_cron(&format!("{early}\n{late}"), &[]);
+    let early_name = job_name(&place, 0);
+    let late_name = job_name(&place, 1);
+    place.run(&format!("jobs e pause {late_name} --reason broken")).ok();
+
+    reload(&place, &cron, &format!("{early}\n#: name=late\n{late}"));
+
+    wait_until("the pause of the named line", || job(&place, "late")["condition"] == "paused");
+    assert_eq!(job(&place, &early_name)["condition"], "well");
+}
+
+#[test]
 fn new_line_does_not_wait_for_the_run_of_an_edited_one() {
     let dump = |version| format!("@every 1s echo {version} >> dumps; {UNTIL_GO}\n");
     let (place, cron) = start_cron(&dump("old"), &[]);

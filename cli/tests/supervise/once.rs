@@ -1,11 +1,11 @@
 //! `lock --once`: a command that succeeds once for each key.
 
 use dynamo_elector::{Embedded, LockClient};
-use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Place, Running, exit};
+use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, exit, wait_until};
 use rustix::process::Signal;
 
-use crate::support::assert_fails;
+use crate::support::{assert_fails, with_script, wrapped};
 
 fn start_once(place: &Place, key: &str, script: &str) -> Running {
     Running::start(place.command(&["-q", "lock", "migrate", "--once", key, "--", "sh", "-c", script]))
@@ -52,6 +52,49 @@ fn command_that_was_stopped_or_killed_has_not_succeeded() {
 
         assert_eq!(start_once(&place, key, "exit 7").code(), 7, "the command must run again after it was {key}");
     }
+}
+
+#[test]
+fn command_that_succeeds_after_its_terminal_has_closed_does_not_run_again() {
+    const LOCK: &str = "$E lock migrate --once v1 -- sh job > output 2>&1";
+
+    // After `read`, the shell either logs out, or gets the SIGHUP of a closed window and forwards it to its jobs.
+    for line in [
+        format!("{LOCK} & read"),
+        format!("{LOCK} & disown; read; kill -HUP $$"),
+        format!("nohup {LOCK} & read; kill -HUP $$"),
+    ] {
+        let _case = case!(line);
+        let place = Place::new();
+        // The job also ends if the test has failed and its folder is gone.
+        place.write("job", "echo >> runs; while test -e job && ! test -e go; do sleep 0.05; done");
+        let mut shell = Bash::start(&place, Caller::Prompt, &line);
+        place.wait_for_line("runs", "");
+
+        shell.type_keys("\n");
+        shell.finish();
+        drop(shell);
+        place.write("go", "");
+        wait_until("the release", || place.state("migrate") == "released");
+
+        assert_eq!(start_once(&place, "v1", "echo >> runs").code(), 0);
+        assert_eq!(place.lines("runs").len(), 1);
+    }
+}
+
+#[test]
+fn command_that_succeeds_after_a_sighup_does_not_run_again() {
+    let place = Place::new();
+    let lock =
+        with_script(&place, "lock migrate --once v1", "trap 'exit 0' HUP; echo >> runs; while :; do sleep 0.05; done");
+    let mut lock = Running::start(wrapped(&place, &["env", "--default-signal=HUP"], &lock));
+    place.wait_for_line("runs", "");
+
+    lock.signal(Signal::HUP);
+    assert_eq!(lock.code(), 0);
+
+    assert_eq!(start_once(&place, "v1", "echo >> runs").code(), 0);
+    assert_eq!(place.lines("runs").len(), 1);
 }
 
 #[test]
