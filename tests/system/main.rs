@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
+mod blocked_follower;
 mod connection_faults;
 mod failing_connections;
 mod hostile;
