@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Call, Fault};
-use dynamo_elector::{Elector, ErrorKind};
+use dynamo_elector::{Elector, ErrorKind, Timing};
 
 use crate::checks::{Requests, assert_in_range, case, is_read};
 use crate::fixture::lock_user;
 use crate::support::{
-    attribute, body, bytes, kind, millis, number, on_updates, put, raw, record, sleep, slow, text, within,
+    attribute, body, bytes, claims, kind, millis, number, on_updates, put, raw, record, sleep, slow, text, value,
+    within,
 };
 
 #[tokio::test(start_paused = true)]
@@ -262,4 +263,58 @@ async fn last_advertised_data_wins_despite_repeated_value() {
     let _ = within(20_000, resignation).await;
 
     assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("on")), "the table has the last advertised value");
+}
+
+/// Two writes of the claim fail, and the third is applied without a response. With this timing, the client then reads the
+/// record before it gives the claim up.
+#[tokio::test(start_paused = true)]
+async fn lock_shows_its_record_if_only_a_read_shows_that_its_claim_was_applied() {
+    let one = lock_user().await;
+    let two = one.peer(2).with(|settings| settings.timing(Timing::aggressive())).await;
+    let earlier = one.acquire("job").data("checkpoint").attribute("team", text("blue")).await.unwrap();
+    earlier.release().await.unwrap();
+    two.get("job").await.unwrap();
+
+    let mut versions = Vec::new();
+    two.faults.set(move |call| {
+        if !claims(call) {
+            return Fault::Deliver;
+        }
+        versions.push(value(call, ":version"));
+        versions.dedup();
+        if versions.len() < 3 { Fault::ServerError } else { Fault::LoseResponse }
+    });
+    let lock = within(5_000, two.acquire("job")).await.unwrap();
+
+    assert_eq!(lock.data(), Some("checkpoint".into()));
+    assert_eq!(lock.attributes().get("team"), Some(&text("blue")));
+}
+
+/// Two claims would create the record. The second meets the record of another holder, who then deletes it. The first
+/// claim arrives after that and wins the lock, and only then does the refusal of the second come back.
+#[tokio::test(start_paused = true)]
+async fn late_refusal_does_not_show_the_data_of_another_holder() {
+    let one = lock_user().with(|settings| settings.delete_on_release(true)).await;
+    let two = one.peer(2).with(|settings| settings.delete_on_release(true)).await;
+    let other_lock = two.acquire("job").data("of another holder").await.unwrap();
+    let mut first_version = None;
+    one.faults.set(move |call| {
+        if !claims(call) {
+            return Fault::Deliver;
+        }
+        let version = value(call, ":version");
+        let is_first_claim = *first_version.get_or_insert(version.clone()) == version;
+        if is_first_claim { slow(2_700, 0) } else { slow(0, 700) }
+    });
+    tokio::spawn(async move {
+        sleep(2_600).await;
+        other_lock.release().await.unwrap();
+    });
+
+    let lock = within(2_900, one.acquire("job").data("own")).await.unwrap();
+
+    for _ in 0..50 {
+        assert_eq!(lock.data(), Some("own".into()));
+        sleep(100).await;
+    }
 }

@@ -145,3 +145,25 @@ fn failed_release_is_retried_on_request() {
     holder.release_again(at(L));
     assert_eq!(holder.phase(), Phase::Ended(ReleaseOutcome::Expired), "work still runs: never released");
 }
+
+/// R4: the driver takes a lock's data only from a record with the version that the holder holds.
+#[test]
+fn holder_holds_only_its_latest_acknowledged_version() {
+    let failed_claims = vec![Send(0, "a"), Unknown(10), Send(500, "b"), Unknown(510), Send(1_000, "c"), Unknown(1_010)];
+    for (what, script, expected) in [
+        ("the claim is in flight", vec![Send(0, "a")], vec![]),
+        ("a read shows the claim", [failed_claims, vec![Read(2_000, Some(record("c")))]].concat(), vec!["c"]),
+        ("a heartbeat is in flight", vec![Send(0, "a"), Applied(10), Send(H, "b")], vec!["a"]),
+        ("a heartbeat was applied", vec![Send(0, "a"), Applied(10), Send(H, "b"), Applied(H + 10)], vec!["b"]),
+        ("the lease has expired", vec![Send(0, "a"), Applied(10), Expire(V)], vec![]),
+    ] {
+        let mut holder = Scripted::claim(Some("old"), 3, timing(), 0);
+        for input in &script {
+            holder.feed(input);
+        }
+
+        let versions = ["old", "a", "b", "c", "foreign"].into_iter();
+        let held: Vec<_> = versions.filter(|name| holder.holds_version(&version(name))).collect();
+        assert_eq!(held, expected, "{what}");
+    }
+}
