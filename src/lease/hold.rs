@@ -290,6 +290,9 @@ impl Hold<'_> {
     fn cancel(&mut self, reason: EndReason) {
         end(&self.state, &**self.driver.observer(), reason);
         self.driver.record_end(Some(reason));
+        if !self.state.was_received() {
+            self.driver.keep_earlier_record();
+        }
 
         if reason == EndReason::Deadline {
             self.waiters.on_deadline();

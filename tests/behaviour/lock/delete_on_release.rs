@@ -1,12 +1,16 @@
-//! A client with `delete_on_release` leaves no record behind, even if a delayed claim creates one after the release.
+//! A client with `delete_on_release` leaves no record behind, even if a delayed claim creates one after the release. But a
+//! caller that never had the lock deletes no record of a dead holder.
 
+use dynamo_elector::ErrorKind;
 use dynamo_elector::testing::Fault;
 
 use crate::checks::{
     Requests, assert_busy, assert_in_range, assert_released, assert_unfinished, assert_valid, case, is_read,
 };
 use crate::fixture::{TestClient, lock_user};
-use crate::support::{claims, drop_after, millis, raw, sleep, slow};
+use crate::support::{
+    attribute, bytes, claims, drop_after, key_of, millis, put, raw, record, seconds, sleep, slow, within,
+};
 
 async fn deleting_client() -> TestClient {
     lock_user().with(|settings| settings.delete_on_release(true)).await
@@ -135,4 +139,117 @@ async fn search_for_late_claims_is_bounded() {
     let requests = Requests::from_now(&locks.faults);
     sleep(120_000).await;
     requests.assert_none_matching("the search must have ended", is_read);
+}
+
+/// The second claim replaces the released record that was created to refuse the first.
+#[tokio::test(start_paused = true)]
+async fn record_of_repeatedly_cancelled_claims_is_removed() {
+    for cancelled_claims in 2..=4 {
+        let _case = case!(cancelled_claims);
+        let locks = deleting_client().await;
+        locks.faults.set(|call| if claims(call) { Fault::LoseRequest } else { Fault::Deliver });
+
+        for _ in 0..cancelled_claims {
+            assert_unfinished(drop_after(100, locks.acquire("job")).await);
+            sleep(100).await;
+        }
+        sleep(12_000).await;
+
+        assert_eq!(raw(&locks.engine, "job").await, None);
+    }
+}
+
+/// Leaves the record of a dead holder with a checkpoint, and lets `locks` watch that record until its lease is over.
+async fn expire_holder_with_checkpoint(locks: &TestClient) {
+    put(&locks.engine, &[record("v1", "1s"), vec![("data", bytes("checkpoint"))]].concat()).await;
+    assert_busy(locks.try_acquire("job").await);
+    sleep(2_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_that_never_had_the_lock_keeps_the_checkpoint_of_a_dead_holder() {
+    #[derive(Debug)]
+    enum Caller {
+        FailsToClaim,
+        TimesOut,
+        IsCancelledDuringTheClaim,
+        IsCancelledBeforeItSeesTheReply,
+        SeesTheReplyAfterAShutdown,
+    }
+    for caller in [
+        Caller::FailsToClaim,
+        Caller::TimesOut,
+        Caller::IsCancelledDuringTheClaim,
+        Caller::IsCancelledBeforeItSeesTheReply,
+        Caller::SeesTheReplyAfterAShutdown,
+    ] {
+        let _case = case!(caller);
+        let locks = deleting_client().await;
+        expire_holder_with_checkpoint(&locks).await;
+        let on_claims =
+            |fault: Fault| locks.faults.set(move |call| if claims(call) { fault.clone() } else { Fault::Deliver });
+
+        match caller {
+            Caller::FailsToClaim => {
+                on_claims(Fault::ServerError);
+                locks.try_acquire("job").await.unwrap_err();
+            }
+            Caller::TimesOut => {
+                on_claims(Fault::LoseResponse);
+                locks.acquire("job").wait_up_to(seconds(1)).await.unwrap_err();
+            }
+            Caller::IsCancelledDuringTheClaim => {
+                on_claims(slow(0, 500));
+                assert_unfinished(drop_after(100, locks.acquire("job")).await);
+            }
+            Caller::IsCancelledBeforeItSeesTheReply => {
+                let mut acquisition = locks.acquire("job").into_future();
+                assert!(futures::poll!(&mut acquisition).is_pending());
+                sleep(1_000).await;
+            }
+            Caller::SeesTheReplyAfterAShutdown => {
+                let mut run = Box::pin(locks.acquire("job").run(async |_| Ok(())));
+                assert!(futures::poll!(&mut run).is_pending());
+                sleep(1_000).await;
+                locks.shutdown().await;
+                assert_eq!(run.await.unwrap_err().kind(), ErrorKind::NotHeld);
+            }
+        }
+        sleep(70_000).await;
+
+        assert_released(raw(&locks.engine, "job").await);
+        assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("checkpoint")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquire_any_keeps_the_checkpoint_of_the_lock_that_it_does_not_get() {
+    let locks = deleting_client().await;
+    expire_holder_with_checkpoint(&locks).await;
+    locks.faults.set(|call| if claims(call) && key_of(call) == "job" { Fault::LoseResponse } else { Fault::Deliver });
+    // The lock `other` is held for a moment, so `job` is claimed first.
+    let peer = locks.peer(2).await;
+    let other_lock = peer.acquire("other").await.unwrap();
+    tokio::spawn(async move {
+        sleep(300).await;
+        drop(other_lock);
+    });
+
+    let lock = within(10_000, locks.acquire_any(["job", "other"])).await.unwrap();
+    sleep(1_000).await;
+
+    assert_eq!(lock.key().to_string(), "other");
+    assert_released(raw(&locks.engine, "job").await);
+    assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("checkpoint")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_that_had_the_lock_deletes_the_record_of_a_dead_holder() {
+    let locks = deleting_client().await;
+    expire_holder_with_checkpoint(&locks).await;
+
+    drop(locks.acquire("job").await.unwrap());
+    sleep(100).await;
+
+    assert_eq!(raw(&locks.engine, "job").await, None);
 }

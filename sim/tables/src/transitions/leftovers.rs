@@ -181,3 +181,23 @@ fn latest_sixty_four_versions_of_a_key_are_remembered() {
     let remembered: Vec<u32> = (0..70).filter(|n| search.deletes(&version(&n.to_string()), at(OVER))).collect();
     assert_eq!(remembered, Vec::from_iter(6..70));
 }
+
+/// The record of an earlier holder may have that holder's checkpoint.
+#[test]
+fn caller_without_the_lock_deletes_only_a_new_record_or_a_leftover() {
+    let search = search_after(acquisition(&[(Sent::CreatingClaim, "a"), (Sent::CreatingRelease, "r")]), OVER);
+
+    for (what, replaced, search, expected) in [
+        ("a new record", None, None, true),
+        ("the leftover of a claim", Some("a"), Some(&search), true),
+        ("the leftover of a release", Some("r"), Some(&search), true),
+        ("a holder's record, beside leftovers", Some("x"), Some(&search), false),
+        ("a holder's record", Some("x"), None, false),
+    ] {
+        let mut acquisition = CreatingWrites::new(replaced.map(version).as_ref(), search);
+        let claim = if replaced.is_some() { Sent::Takeover } else { Sent::CreatingClaim };
+        acquisition.sent(&write(claim, "c"), SentAt(at(OVER)), true);
+
+        assert_eq!(acquisition.may_delete_unused(), expected, "{what}");
+    }
+}
