@@ -15,8 +15,8 @@ use crate::checks::{
 use crate::default_timing::{LEASE, TICK, VALIDITY, assert_counts_from};
 use crate::fixture::lock_user;
 use crate::support::{
-    attribute, bytes, cut, delete, drop_after, kind, millis, on_updates, poll_once, raw, refusal, seconds, sleep, slow,
-    value, within,
+    attribute, bytes, claims, cut, delete, drop_after, kind, millis, on_updates, poll_once, raw, refusal, seconds,
+    sleep, slow, value, within,
 };
 
 fn sets_data(call: &Call) -> bool {
@@ -539,4 +539,49 @@ async fn renewal_does_not_recreate_deleted_record() {
             is_write && !call.body.contains(r#""ConditionExpression":""#)
         });
     }
+}
+
+/// The claim is sent twice. With some of the delays, the response to the second claim arrives while the throttled
+/// heartbeat waits for its retry.
+#[tokio::test(start_paused = true)]
+async fn requested_heartbeat_is_retried_after_a_late_response_to_the_claim() {
+    for delay_ms in (2_600..4_000).step_by(100) {
+        let _case = case!(delay_ms);
+        let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
+        let throttled_until = Instant::now() + millis(delay_ms + 2_600);
+        locks.faults.set(move |call| match (claims(call), is_update(call)) {
+            (true, _) => slow(0, delay_ms),
+            (false, true) if Instant::now() < throttled_until => Fault::Throttle,
+            (false, _) => Fault::Deliver,
+        });
+        let lock = locks.acquire("job").await.unwrap();
+
+        lock.heartbeat().data("checkpoint").await.unwrap();
+
+        assert_valid(&lock);
+        assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("checkpoint")));
+    }
+}
+
+/// There are more heartbeats than sockets, so a lock's second heartbeat still waits when its first has a response.
+#[tokio::test(start_paused = true)]
+async fn requested_heartbeats_that_wait_for_a_socket_are_sent() {
+    let client = lock_user().with(|settings| settings.heartbeats(false)).await;
+    let mut locks = Vec::new();
+    for index in 0..400 {
+        locks.push(client.acquire(format!("job-{index}")).await.unwrap());
+    }
+    client.faults.set(|_| slow(50, 50));
+
+    let heartbeats = locks.iter().map(async |lock| {
+        let second = async {
+            sleep(10).await;
+            lock.heartbeat().await
+        };
+        tokio::try_join!(lock.heartbeat().into_future(), second)
+    });
+    let results = futures::future::join_all(heartbeats).await;
+
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert_eq!(failures.len(), 0, "the first failure is {:?}", failures.first());
 }

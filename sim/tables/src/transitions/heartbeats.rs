@@ -167,3 +167,27 @@ fn holder_holds_only_its_latest_acknowledged_version() {
         assert_eq!(held, expected, "{what}");
     }
 }
+
+/// R11: no schedule would send a heartbeat on demand again if the holder forgot it.
+#[test]
+fn response_to_an_earlier_write_leaves_a_heartbeat_on_demand_due() {
+    let on_demand = HolderTiming { renewal: Renewal::OnDemand, ..timing() };
+    let held = [Send(0, "a"), Applied(10), Renew(H), Send(H, "b")];
+    let claimed_twice = [Send(0, "a"), Send(H, "b"), To("a", Box::new(Applied(H + 5)))];
+    let waits_for_permit = vec![Renew(H + 10)];
+    let has_failed = vec![Renew(H + 10), Send(H + 10, "c"), Unknown(H + 20)];
+
+    for (earlier_write, script) in [("a heartbeat", &held[..]), ("a claim", &claimed_twice[..])] {
+        for (heartbeat, inputs) in [("waits for a permit", &waits_for_permit), ("has failed", &has_failed)] {
+            let mut holder = Scripted::claim(Some("old"), 3, on_demand, 0);
+            for input in script.iter().chain(inputs) {
+                holder.feed(input);
+            }
+
+            holder.feed(&To("b", Box::new(Applied(H + 30))));
+
+            let step = holder.step(at(H + 500));
+            assert_eq!(step, Step::Send, "{earlier_write} is acknowledged, and the next heartbeat {heartbeat}");
+        }
+    }
+}

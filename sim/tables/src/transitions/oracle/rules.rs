@@ -467,7 +467,8 @@ impl Rules {
             self.lease_over = pending_ends.fold(self.writes[index].lease_end(), Moment::max);
         }
 
-        if self.phase == Phase::Claiming {
+        let was_claiming = self.phase == Phase::Claiming;
+        if was_claiming {
             // The schedule of heartbeats begins with the claim that was sent last.
             self.next_heartbeat = self.writes.last().map_or(now, |write| write.sent_at.after(ms(H)));
             // R1: a lease whose validity is already over is released instead of handed out.
@@ -476,7 +477,8 @@ impl Rules {
             self.next_request = now;
         }
 
-        if self.is_held() {
+        // R11: a heartbeat on demand that is due stays due.
+        if self.is_held() && (was_claiming || self.renewal == Renewal::Scheduled) {
             self.wait_for_next_heartbeat();
         }
         self.expire(now);
