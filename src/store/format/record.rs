@@ -93,8 +93,9 @@ impl LockRecord {
         if self.writer == Writer::Ours { self.stored_fencing_token } else { None }
     }
 
-    /// The time since this client first saw this version of the record. It is zero on the first read of a version. In
-    /// a listing, it is also zero for locks that the client does not follow.
+    /// The time from when this client first saw this version of the record, until it sent the request that returned
+    /// this copy. It is zero on the first read of a version. In a listing, it is also zero for locks that the client
+    /// does not follow.
     pub fn unchanged_for(&self) -> Duration {
         self.unchanged_for
     }

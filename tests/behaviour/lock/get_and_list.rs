@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::Fault;
-use dynamo_elector::{Embedded, Error, ErrorKind, LeaseFormat, LockRecord};
+use dynamo_elector::{Embedded, Error, ErrorKind, LeaseFormat, LockRecord, Timing};
 use futures::{Stream, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
-use crate::checks::{Requests, assert_busy, assert_in_range, case};
+use crate::checks::{Requests, assert_busy, assert_in_range, assert_valid, case};
 use crate::fixture::{admin, fence_record, lock_user};
-use crate::support::{body, cut, delete, kind, millis, number, put, record, seconds, sleep, text};
+use crate::support::{body, cut, delete, kind, millis, number, put, record, seconds, sleep, slow, text};
 
 #[track_caller]
 fn assert_expired(record: &LockRecord) {
@@ -296,4 +296,26 @@ async fn unknown_members_of_responses_are_ignored() {
     respond_with(r#"{"proxy":{"ConsumedCapacity":{}}}"#);
     let result = locks.get("job").await;
     assert!(result.is_err(), "a known member inside an unknown one must not count: {result:?}");
+}
+
+/// The second read finds the same version as the first, but its response takes longer than the holder's lease.
+#[tokio::test(start_paused = true)]
+async fn late_response_does_not_make_a_renewed_lock_look_expired() {
+    for operation in ["GetItem", "Scan"] {
+        let _case = case!(operation);
+        let holder = admin().with(|settings| settings.timing(Timing::fast())).await;
+        let reader = holder.peer(2).await;
+        let lock = holder.acquire("job").await.unwrap();
+        let first = reader.get("job").await.unwrap().unwrap();
+        reader.faults.set(|_| slow(0, 5_100));
+
+        let second = match operation {
+            "GetItem" => reader.get("job").await.unwrap().unwrap(),
+            _ => Box::pin(reader.list()).next().await.unwrap().unwrap(),
+        };
+
+        assert_eq!(second.version(), first.version());
+        assert_valid(&lock);
+        assert_not_expired(&second);
+    }
 }

@@ -102,6 +102,23 @@ async fn wait_for_a_pause_that_the_leader_cannot_read_ends_when_the_leader_dies(
     within(15_000, admin.wait_until_paused("j")).await.unwrap();
 }
 
+/// The operator reads one version of the election twice, and the second response takes longer than the leader's lease.
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_pause_does_not_take_a_late_response_for_a_dead_leader() {
+    let one = scheduler().with(|settings| settings.timing(dynamo_elector::Timing::fast())).await;
+    let two = one.peer(2).await;
+    let _leader = run_job(&one, Job::every("j", SECOND).at_most_once(), quick);
+    sleep(5_000).await;
+    one.faults.set(|call| if key_of(call) == "e#schedule" { Fault::ServerError } else { Fault::Deliver });
+    let admin = ScheduleAdmin::new(&two, "e").unwrap();
+    admin.pause("j", "", "").await.unwrap();
+
+    two.get("e").await.unwrap();
+    two.faults.set(|call| if key_of(call) == "e" { slow(0, 5_100) } else { Fault::Deliver });
+
+    assert_pending_for(12_000, "the wait for the pause", admin.wait_until_paused("j")).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn trigger_whose_response_is_lost_runs_once() {
     let leader = Replica::start(Job::on_trigger("j").at_most_once(), quick).await;
