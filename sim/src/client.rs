@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::protocol::{
     Absence, AllKeys, Campaign, CampaignPolicy, ClaimFailure, Claimable, Client, Consistency, Creation,
-    FencingTokenSource, Goal, HolderTiming, KnownKey, LockGoal, Moment, Observation, ObserveOutcome, ObservedRecord,
-    Plan, ReadResult, ReceivedAt, Reentry, RequestError, SentAt, Takeover, Version, WaitPolicy, Writer,
+    FencingTokenSource, Goal, Holder, HolderTiming, KnownKey, LockGoal, Moment, Observation, ObserveOutcome,
+    ObservedRecord, Plan, ReadResult, ReceivedAt, Reentry, RequestError, SentAt, Takeover, Version, WaitPolicy, Write,
+    Writer,
 };
 use crate::timing::Timing;
 
@@ -87,6 +88,14 @@ impl Memory {
         consistency: Consistency,
     ) -> ObserveOutcome {
         self.key.observation.observe(seen, sent, ReceivedAt(now), consistency)
+    }
+
+    /// R6: the fencing token that the record has at least, now that `write` of `holder` was applied.
+    pub(crate) fn fencing_token_after(&mut self, write: &Write, holder: &Holder) -> u64 {
+        if holder.proves_fencing_token(write) {
+            return holder.fencing_token();
+        }
+        self.key.observation.uncertain_claim_released(holder.fencing_token())
     }
 
     /// Caches the result of a read, and passes it to the campaign that has asked for the read.

@@ -26,6 +26,9 @@ pub(crate) struct Observation {
     older_versions: VecDeque<Version>,
     /// The highest fencing token that was ever seen in the record.
     highest_fencing_token: u64,
+    /// The highest fencing token of a claim that this client has taken back without learning whether it was applied.
+    /// Later claims exceed it. But the record may never have had it, so a lower one in the record is no regression.
+    uncertain_fencing_token: u64,
     /// How many pauses are known to be over. This is not taken from `latest`, because the record that the client notes
     /// after its own release lacks the count.
     ended_pauses: u64,
@@ -149,6 +152,13 @@ impl Observation {
     /// work is over. If a late copy of that claim brings the record back, the record counts as released.
     pub(crate) fn deleted(&mut self, created: Version) {
         self.deleted_version = Some(created);
+    }
+
+    /// R6: reports that this client has taken back a claim with `fencing_token`, which may or may not have been applied.
+    /// Returns the fencing token that the released record has at least.
+    pub(crate) fn uncertain_claim_released(&mut self, fencing_token: u64) -> u64 {
+        self.uncertain_fencing_token = self.uncertain_fencing_token.max(fencing_token);
+        fencing_token.min(self.highest_fencing_token)
     }
 
     /// R2: restarts the wait for the holder's lease. That is necessary when the clock went back, because it is then
@@ -442,9 +452,10 @@ impl Observation {
         }
     }
 
-    /// The fencing token of the next acquisition, which is above every fencing token that was observed (R6).
+    /// The fencing token of the next acquisition, which is above every fencing token that was observed, or that this
+    /// client may have written (R6).
     pub(crate) fn next_fencing_token(&self) -> u64 {
-        self.highest_fencing_token.saturating_add(1)
+        self.highest_fencing_token.max(self.uncertain_fencing_token).saturating_add(1)
     }
 }
 

@@ -43,7 +43,8 @@ impl Transition<'_> {
                 campaign.read_failed(Failed::NO_RESPONSE, &mut memory.client(now, &JITTER));
             }
             (Activity::Leasing(leasing), Request::Write(write), Some(StoreResponse::Write(Response::Applied))) => {
-                if let Some(written) = own_write(&write, leasing.holder.fencing_token()) {
+                let fencing_token = memory.fencing_token_after(&write, &leasing.holder);
+                if let Some(written) = own_write(&write, fencing_token) {
                     memory.observe(written, sent, now, Consistency::Strong);
                 }
                 leasing.holder.on_response(&write.version, &Response::Applied, now, JITTER);

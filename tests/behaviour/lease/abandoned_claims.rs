@@ -3,9 +3,13 @@
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, ReleaseOutcome, ShutdownReport};
 
-use crate::checks::{assert_acquired, assert_not_released, assert_released, case};
+use crate::checks::{
+    Requests, assert_acquired, assert_lacks, assert_not_released, assert_released, assert_unfinished, case, poll_for,
+};
 use crate::fixture::{candidate, lock_user};
-use crate::support::{Idle, claims, cut, raw, seconds, sleep, slow, within};
+use crate::support::{
+    Idle, Lines, attribute, claims, cut, drop_after, is_release, number, raw, seconds, sleep, slow, within,
+};
 
 #[track_caller]
 fn assert_all_released(report: &ShutdownReport) {
@@ -143,4 +147,42 @@ async fn resign_releases_expired_leadership_unless_a_view_exists() {
             assert_released(raw(&locks.engine, "job").await);
         }
     }
+}
+
+/// The candidate's claims are never applied, but the releases that take them back are. So the record keeps its fencing
+/// token, and the next leader's is lower than those of the failed claims.
+#[tokio::test(start_paused = true)]
+async fn failed_claims_do_not_make_the_next_term_look_like_a_regression() {
+    let [one, two] = candidate().pair().await;
+    let leader = Elector::builder(&one, "job").build().unwrap();
+    leader.campaign().await.unwrap().resign().await;
+    let (log, _subscriber) = Lines::record();
+    two.faults.set(|call| if claims(call) { Fault::ServerError } else { Fault::Deliver });
+    let follower = Elector::builder(&two, "job").build().unwrap();
+    let _service = follower.start(Idle).unwrap();
+    let requests = Requests::from_now(&two.faults);
+    poll_for("three releases", 10, || requests.matching(is_release).len() >= 3).await;
+
+    let leadership = leader.campaign().await.unwrap();
+    sleep(20_000).await;
+
+    assert_eq!(leadership.fencing_token(), 2);
+    assert_lacks(log.text(), "fencing token decreased");
+    assert_eq!(follower.status().latest().leader.as_ref().and_then(|leader| leader.fencing_token), Some(2));
+}
+
+/// The first claim is applied without a response, and taken back.
+#[tokio::test(start_paused = true)]
+async fn claim_does_not_repeat_the_fencing_token_of_a_claim_that_was_taken_back() {
+    let locks = lock_user().await;
+    locks.acquire("job").await.unwrap().release().await.unwrap();
+    locks.faults.set(|call| if claims(call) { Fault::LoseResponse } else { Fault::Deliver });
+    assert_unfinished(drop_after(100, locks.acquire("job")).await);
+    sleep(100).await;
+    assert_eq!(attribute(&locks.engine, "fencingToken").await, Some(number(2)));
+
+    locks.faults.set(|_| Fault::Deliver);
+    let lock = locks.acquire("job").await.unwrap();
+
+    assert_eq!(lock.fencing_token().unwrap(), 3);
 }

@@ -59,7 +59,7 @@ impl World {
             (Request::Write(write), Some(StoreResponse::Write(Response::Applied))) => {
                 let written = match write.kind {
                     WriteKind::Release if self.scenario.deletes && !write.or_absent => Some(ReadResult::Absent),
-                    _ => own_write(&write, leasing.holder.fencing_token()),
+                    _ => own_write(&write, node.memory.fencing_token_after(&write, &leasing.holder)),
                 };
                 if let Some(written) = written {
                     node.memory.observe(written, in_flight.sent, now, Consistency::Strong);

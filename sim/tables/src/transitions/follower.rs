@@ -249,3 +249,19 @@ fn turns_are_numbered_by_the_fencing_token_or_else_by_the_version() {
     assert_eq!(turn(&[(100, unfenced("w")), (200, unfenced("x"))]), after_x, "a client that has watched for longer");
     assert_eq!(turn(&[(100, unfenced("x")), (200, ReadResult::Absent)]), after_x, "a client that saw the deletion");
 }
+
+/// R6: the client has taken back claims with the fencing tokens 5 and 6, and does not know whether they were applied.
+#[test]
+fn uncertain_claim_raises_the_next_fencing_token_and_proves_no_regression() {
+    let mut known = observation(&[(100, released("a"))]);
+    for fencing_token in [5, 6] {
+        assert_eq!(known.uncertain_claim_released(fencing_token), 4, "only the fencing token that was seen is certain");
+        assert_eq!(known.next_fencing_token(), fencing_token + 1);
+    }
+
+    let next_term = ReadResult::Record(ObservedRecord { fencing_token: Some(5), ..observed("b") });
+    assert_eq!(observe(&mut known, 200, next_term, Consistency::Strong), ObserveOutcome::Changed);
+
+    assert_eq!(known.uncertain_claim_released(3), 3, "the response to an old release must not look current");
+    assert_eq!(known.next_fencing_token(), 7);
+}

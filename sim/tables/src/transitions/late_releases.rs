@@ -1,7 +1,7 @@
 //! R7: releases that the holder does not send at the end of its work, but later or through another process.
 
 use super::script::In::{Abandon, Applied, Refused, Resign, Send, Unknown, WorkEnded};
-use super::script::{after, holding, with};
+use super::script::{Scripted, after, holding, with};
 use super::*;
 
 #[test]
@@ -35,5 +35,26 @@ fn crash_release_accepts_the_versions_that_the_acquisition_may_have_left() {
         let condition = release.map(|write| (write.kind, write.or_absent, write.accepted_versions));
         let expected = expected.map(|names| (WriteKind::Release, false, names.into_iter().map(version).collect()));
         assert_eq!(condition, expected, "{what}");
+    }
+}
+
+/// R6: the release of a claim leaves the stored fencing token unchanged, unless that release creates the record.
+#[test]
+fn release_proves_the_fencing_token_only_if_a_write_has_stored_it() {
+    let overtaking_release = vec![Send(0, "a"), WorkEnded(5), Send(5, "r"), Refused(10, ReadResult::Absent)];
+    for (what, replaced, script, expected) in [
+        ("a claim", Some("old"), vec![], true),
+        ("the release of a lease", Some("old"), vec![Send(0, "a"), Applied(5), WorkEnded(10)], true),
+        ("the release of a failed claim", Some("old"), vec![Send(0, "a"), Unknown(5), WorkEnded(10)], false),
+        ("a release that creates the record", None, overtaking_release, true),
+    ] {
+        let mut holder = Scripted::claim(replaced, 5, timing(), 0);
+        for input in &script {
+            holder.feed(input);
+        }
+
+        let write = holder.begin(SentAt(at(10)), version("w"));
+
+        assert_eq!(holder.proves_fencing_token(&write), expected, "{what}");
     }
 }
