@@ -436,14 +436,25 @@ with elector.term("exit", wait=20):
             wait_for(name, lambda name=name: "work_ended" in self.fleet.run("history", name, "--json").stdout, 10)
 
 
+def printed_loop():
+    """The loop of docs/guarantees.md that waits for a child process."""
+    [loop] = re.findall(r"`(while child\..*?)`", (ROOT / "docs/guarantees.md").read_text())
+    return loop
+
+
+def wait_then_kill(child, lease, waiting):
+    """Runs the code `waiting`, kills the child if it still runs, and returns the child's exit status."""
+    try:
+        exec(waiting, {"child": child, "lease": lease, "time": time})
+    finally:
+        child.kill()
+    return child.wait()
+
+
 class ChildOfSynchronousWork(WithSidecar):
     """The remedy of docs/guarantees.md, as printed. The tests also show that the child goes on under `wait()`."""
 
     timing = "default"
-
-    def printed_loop(self):
-        [loop] = re.findall(r"`(while child\..*?)`", (ROOT / "docs/guarantees.md").read_text())
-        return loop
 
     def hand_off(self):
         self.fleet.start("operator", "dynamo-elector", "resign", "e")
@@ -451,17 +462,15 @@ class ChildOfSynchronousWork(WithSidecar):
     def kill_sidecar(self):
         self.fleet.kill(self.sidecar)
 
-    def echo_of_child_under_next_leader(self, waiting, end_term):
+    def end_term_under_child(self, waiting, end_term):
+        """Returns what the child echoes under the next leader, and the error that has ended the term's block."""
         children = []
 
         def work():
-            with contextlib.suppress(Lost), self.elector.term("e", wait=20) as lease:
+            with self.elector.term("e", wait=20) as lease:
                 child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
                 children.append(child)
-                try:
-                    exec(waiting, {"child": child, "lease": lease})
-                finally:
-                    child.kill()
+                wait_then_kill(child, lease, waiting)
 
         self.fleet.sidecar("b")
         next_elector = Elector(f"unix:{self.fleet.replica('b')}/elector.sock")
@@ -473,20 +482,65 @@ class ChildOfSynchronousWork(WithSidecar):
         with next_elector.term("e", wait=60):
             echo, _ = child.communicate(b"a step")
 
-        working.result()
-        return echo
+        return echo, working.exception()
 
-    def test_loop_ends_the_child_at_a_handoff(self):
-        self.assertEqual(self.echo_of_child_under_next_leader(self.printed_loop(), self.hand_off), b"")
+    def test_loop_ends_the_child_and_raises_at_a_handoff(self):
+        echo, error = self.end_term_under_child(printed_loop(), self.hand_off)
+        self.assertEqual(echo, b"")
+        self.assertIsInstance(error, Lost)
 
-    def test_loop_ends_the_child_if_the_sidecar_dies(self):
-        self.assertEqual(self.echo_of_child_under_next_leader(self.printed_loop(), self.kill_sidecar), b"")
+    def test_loop_ends_the_child_and_raises_if_the_sidecar_dies(self):
+        echo, error = self.end_term_under_child(printed_loop(), self.kill_sidecar)
+        self.assertEqual(echo, b"")
+        self.assertIsInstance(error, Lost)
 
     def test_wait_leaves_the_child_at_a_handoff(self):
-        self.assertEqual(self.echo_of_child_under_next_leader("child.wait()", self.hand_off), b"a step")
+        echo, error = self.end_term_under_child("child.wait()", self.hand_off)
+        self.assertEqual(echo, b"a step")
+        self.assertIsInstance(error, Lost)
 
     def test_wait_leaves_the_child_if_the_sidecar_dies(self):
-        self.assertEqual(self.echo_of_child_under_next_leader("child.wait()", self.kill_sidecar), b"a step")
+        echo, error = self.end_term_under_child("child.wait()", self.kill_sidecar)
+        self.assertEqual(echo, b"a step")
+        self.assertIsInstance(error, Lost)
+
+    def test_loop_lets_the_child_finish_in_a_deploy(self):
+        has_begun = threading.Event()
+        statuses = []
+
+        def work(term):
+            has_begun.set()
+            term.stopping.wait()
+            child = subprocess.Popen(["sleep", "0.5"])
+            statuses.append(wait_then_kill(child, term, printed_loop()))
+
+        leader = self.elector.lead("e", work)
+        wait_for("the work", has_begun.is_set)
+
+        leader.stop(30)
+
+        self.assertEqual(statuses, [0])
+
+
+class ChildOfSynchronousWorkInAnOutage(WithSidecar):
+    def does_child_survive_outage(self, name):
+        """The outage ends when the lease is certain for less than 0.8 s."""
+        pool = self.stack.enter_context(ThreadPoolExecutor())
+        with contextlib.suppress(Lost), self.elector.term(name, wait=20) as lease:
+            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+                waiting = pool.submit(wait_then_kill, child, lease, printed_loop())
+
+                with self.fleet.stalled_table():
+                    wait_for("the last second of the lease", lambda: lease.remaining() < 0.8)
+                wait_for("a renewal or the loss", lambda: lease.remaining() > 1 or lease.lost.is_set())
+
+            return waiting.result() == 0
+        return False
+
+    def test_loop_keeps_the_child_in_an_outage_that_the_lease_survives(self):
+        # On a busy host the renewal can come too late, so the test has several attempts.
+        attempts = (self.does_child_survive_outage(f"e{attempt}") for attempt in range(10))
+        self.assertTrue(any(attempts), "the child was killed in each attempt")
 
 
 if __name__ == "__main__":
