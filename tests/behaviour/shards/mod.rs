@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod input;
+mod old_handles;
 mod operators;
 mod trouble;
 mod work;

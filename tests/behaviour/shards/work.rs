@@ -44,6 +44,21 @@ async fn failing_shard_restarts_with_backoff_while_other_shards_continue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shard_that_waits_for_its_restart_is_given_away_immediately() {
+    let group = ScriptedGroup::new("g", |_| async { Err("no disk".into()) }).await.unwrap();
+    group.join(|member| member.count(1)).await.unwrap();
+    // By then the work has failed seven times, and waits a minute for its next start.
+    sleep(75_000).await;
+    let owner = async || group.admin().map().await.unwrap().shards().next().unwrap().owner;
+    assert_ne!(owner().await, None);
+
+    group.admin().pause(["0"]).await.unwrap();
+    sleep(3_000).await;
+
+    assert_eq!(owner().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn work_knows_the_count_of_numbered_shards() {
     let (group, mut started) = handing_out().await;
     group.join(|member| member.count(7)).await.unwrap();
