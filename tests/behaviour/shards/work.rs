@@ -69,6 +69,30 @@ async fn work_knows_the_count_of_numbered_shards() {
     assert_eq!(started.recv().await.unwrap().count(), None);
 }
 
+/// A task that the work has spawned may have only the cancellation token, and no handle of the shard.
+#[tokio::test(start_paused = true)]
+async fn cancellation_token_fires_when_the_work_returns() {
+    let (sender, mut started) = tokio::sync::mpsc::unbounded_channel();
+    let work = move |shard: Shard| {
+        let _ = sender.send((shard.name().to_owned(), shard.token()));
+        async move {
+            match shard.name() {
+                "fails" => Err("no disk".into()),
+                "panics" => std::panic::resume_unwind(Box::new("no disk")),
+                _ => Ok(()),
+            }
+        }
+    };
+    let group = ScriptedGroup::new("g", work).await.unwrap();
+    group.join(|member| member.initial_names(["fails", "panics", "succeeds"])).await.unwrap();
+
+    for _ in 0..3 {
+        let (name, token) = started.recv().await.unwrap();
+        sleep(100).await;
+        assert!(token.is_cancelled(), "the tasks of work that {name} are not cancelled");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn work_is_dropped_at_the_drain_timeout() {
     let fleet = Fleet::draining_for(3_600_000).await;
