@@ -8,7 +8,7 @@ use dynamo_elector::shards::{Shard, Shards};
 use dynamo_elector::testing::{Fault, ScriptedGroup, ScriptedMember};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-use super::{client, on_all_requests, on_map_writes};
+use super::{client, idle, on_all_requests, on_map_writes};
 use crate::checks::{assert_in_range, assert_lacks};
 use crate::fleet::{Fleet, until};
 use crate::support::{Lines, at, millis, on_updates, sleep, snapshot, within};
@@ -93,6 +93,23 @@ async fn work_that_saves_nothing_is_reported_after_the_stall_timeout() {
 }
 
 const NO_SHARDS: [&str; 0] = [];
+
+#[tokio::test(start_paused = true)]
+async fn kept_handle_of_a_moved_shard_is_not_reported_as_stalled() {
+    let group = ScriptedGroup::new("g", idle).await.unwrap();
+    let old_owner = group.join(|member| member.count(1).stall_timeout(millis(5_000))).await.unwrap();
+    group.settle().await.unwrap();
+    let _kept = old_owner.shards().get("0").unwrap();
+    assert_eq!(old_owner.shards().status().failing, ["0"]);
+
+    let new_owner = group.join(|member| member.count(1)).await.unwrap();
+    group.admin().drain("member-1").await.unwrap();
+    until(|| new_owner.shards().get("0").is_some()).await;
+    sleep(5_000).await;
+
+    assert_eq!(old_owner.shards().status().failing, NO_SHARDS);
+    assert_eq!(group.admin().status().await.unwrap().members[0].failing, NO_SHARDS);
+}
 
 /// The shards that the group suspects of crashing their owners.
 async fn blamed(group: &ScriptedGroup) -> Vec<String> {
