@@ -1,6 +1,7 @@
 //! The metrics and traces of the library's background threads, in real time and with a real Prometheus recorder.
 
 use std::fmt::Debug;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -132,6 +133,34 @@ fn credentials_and_data_never_appear_in_telemetry() {
     wait_for_value(r#"leader_election_terms_ended_total{name="traced",reason="deadline",table="locks"}"#, 1.0);
     assert_lacks(trace.text(), "secret");
     assert_lacks(recorder.render(), "secret");
+}
+
+#[tokio::test]
+#[ignore = "started by the test after it, as a process of its own"]
+async fn late_subscriber_subprocess() {
+    if std::env::var_os("INSTALLS_SUBSCRIBER").is_none() {
+        return;
+    }
+    let engine = Embedded::in_memory().unwrap();
+    let locks = embedded_client(&engine).await;
+    let elector = Elector::builder(&locks, "late").stop_after_failure(true).build().unwrap();
+
+    let trace = LibraryTrace::install();
+    elector.run(async |_| Err("no disk".into())).await.unwrap_err();
+
+    wait_until("the log of the failed work", || trace.text().contains("no disk"));
+}
+
+/// A process can install only one global subscriber, so this test needs a new process.
+#[test]
+fn subscriber_that_is_installed_after_the_client_gets_its_events() {
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "observability::late_subscriber_subprocess", "--ignored"])
+        .env("INSTALLS_SUBSCRIBER", "1")
+        .output()
+        .unwrap();
+
+    assert_contains(String::from_utf8_lossy(&output.stdout), "test result: ok. 1 passed");
 }
 
 /// The telemetry thread's metrics reach the global recorder, and show a term's start, renewals and release.
