@@ -8,7 +8,7 @@ use tokio::task::coop::unconstrained;
 
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::{catch_panic, catch_panic_message, panic_text};
-use crate::store::error_chain;
+use crate::store::{error_chain, without_session_token};
 
 /// The result of your work, which may fail with any error.
 ///
@@ -48,7 +48,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn new(why: String) -> Self {
-        Self { why, error: None, panic: None }
+        Self { why: without_session_token(&why), error: None, panic: None }
     }
 
     #[cfg(feature = "schedule")]
@@ -60,7 +60,9 @@ impl Failure {
     }
 
     fn of_panic(panic: Box<dyn Any + Send>) -> Self {
-        Self { why: format!("it panicked: {}", panic_text(&*panic)), error: None, panic: Some(panic) }
+        // The message of an `unwrap` may contain the sources of an error.
+        let message = without_session_token(panic_text(&*panic));
+        Self { why: format!("it panicked: {message}"), error: None, panic: Some(panic) }
     }
 
     /// If the work panicked, resumes that panic in the caller.

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::describe_panic;
-use crate::store::error_text::with_sources;
+use crate::store::error_text::{with_sources, without_session_token};
 
 /// The time limit for one load.
 ///
@@ -199,7 +199,7 @@ impl Load {
         let result = match tokio::time::timeout(LOAD_TIMEOUT, load).await {
             Ok(Ok(Ok(identity))) => Ok(identity),
             Ok(Ok(Err(error))) => Err(with_sources(&*error)),
-            Ok(Err(panic)) => Err(describe_panic(panic)),
+            Ok(Err(panic)) => Err(without_session_token(&describe_panic(panic))),
             Err(_) => resolver.fallback_on_interrupt().ok_or(format!("it did not answer within {LOAD_TIMEOUT:?}")),
         };
         self.result = Some(result);

@@ -5,4 +5,5 @@ mod causes;
 mod messages;
 mod name_collisions;
 mod name_limits;
+mod session_token;
 mod validation;
