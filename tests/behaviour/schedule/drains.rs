@@ -1,6 +1,7 @@
 //! What happens to failed runs and to due occurrences while a leader drains.
 
-use dynamo_elector::schedule::RunState;
+use dynamo_elector::schedule::{Delivery, RunState};
+use futures::FutureExt;
 
 use super::*;
 use crate::telemetry::documented::scrape::{Scrape, recorder};
@@ -191,5 +192,113 @@ async fn paused_election_starts_no_job_beside_a_draining_run() {
         operator.pause("e").await.unwrap();
         sleep(30_000).await;
         assert_eq!(log.ids(), before, "{cause:?}");
+    }
+}
+
+/// Starts a leader whose drain can last until 130 s, because of a run of the job `long`.
+fn start_beside_long_run<F, Fut>(locks: &LockClient, job: Job, work: F) -> (Schedule, ServiceHandle)
+where
+    F: Fn(Run) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = WorkResult> + Send + 'static,
+{
+    let long = Job::once("long", at_second(60)).at_most_once();
+    start_schedule(with_long_drain(locks).job(long, |_| work_for(70_000)).job(job, work))
+}
+
+/// How a run uses a connection pool, which its process closes when the shutdown begins.
+#[derive(Debug, Clone, Copy)]
+enum Query {
+    Plain,
+    Guarded,
+}
+
+async fn query_closed_pool(run: &Run, query: Query) -> WorkResult {
+    let result = ready(Err("the pool is closed".into()));
+    match query {
+        Query::Plain => result.await,
+        Query::Guarded => run.leadership().guard(result).await?,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_least_once_run_that_begins_and_fails_in_a_drain_is_repeated_by_the_next_leader() {
+    for (retries, expected_attempts) in [(0, vec![1, 1, 2]), (1, vec![1, 1, 2, 3])] {
+        for query in [Query::Plain, Query::Guarded] {
+            let _case = case!(retries, query);
+            let [one, two] = scheduler().pair().await;
+            let log = Log::default();
+            let job = Job::every("j", MINUTE).at_least_once().retry(retries, SECOND);
+            let work = log.before(move |run: Run| async move {
+                if run.scheduled_at() == at_second(120) { query_closed_pool(&run, query).await } else { Ok(()) }
+            });
+            let (_, first) = start_beside_long_run(&one, job.clone(), work);
+            sleep(70_000).await;
+
+            first.shutdown().await.unwrap();
+            let (schedule, _second) = start(&two, job, &log, quick);
+            sleep(10_000).await;
+
+            assert_eq!(log.attempts(), expected_attempts);
+            assert_eq!(past_states(&schedule).await, ["succeeded", "succeeded"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_begins_and_fails_in_a_drain_keeps_its_retries() {
+    for delivery in [Delivery::AtMostOnce, Delivery::AtLeastOnce] {
+        for query in [Query::Plain, Query::Guarded] {
+            let _case = case!(delivery, query);
+            let locks = scheduler().await;
+            let log = Log::default();
+            let job = Job::every("j", MINUTE).delivery(delivery).retry(2, SECOND);
+            let work = log.before(move |run: Run| async move {
+                let fails = run.scheduled_at() == at_second(120) && run.attempt() < 3;
+                if fails { query_closed_pool(&run, query).await } else { Ok(()) }
+            });
+            let (schedule, service) = start_beside_long_run(&locks, job, work);
+            sleep(70_000).await;
+
+            service.shutdown().await.unwrap();
+
+            assert_eq!(log.attempts(), [1, 1, 2, 3]);
+            assert_eq!(past_states(&schedule).await, ["succeeded", "succeeded"]);
+        }
+    }
+}
+
+/// The drain begins at 72 s. The throttling leaves the leader without a current copy of the job's record when the run
+/// fails.
+#[tokio::test(start_paused = true)]
+async fn run_that_fails_in_a_drain_keeps_its_retries_while_its_record_is_throttled() {
+    for due in [80, 70] {
+        let _case = case!(due);
+        let locks = scheduler().await;
+        let log = Log::default();
+        let failing_run = log.before(async |run: Run| {
+            if run.attempt() > 1 {
+                return Ok(());
+            }
+            sleep(15_000).await;
+            Err("no disk".into())
+        });
+        let work = move |run: Run| {
+            if run.scheduled_at() == at_second(due) {
+                failing_run(run).left_future()
+            } else {
+                quick(run).right_future()
+            }
+        };
+        let (_, service) = start_beside_long_run(&locks, every_five_seconds("j").retry(1, SECOND), work);
+        sleep(72_000).await;
+        let shutdown = tokio::spawn(service.shutdown());
+
+        sleep((due + 3 - 72) * 1_000).await;
+        locks.faults.set(|call| if key_of(call) == "e#job#j" { Fault::Throttle } else { Fault::Deliver });
+        sleep(20_000).await;
+        locks.faults.set(|_| Fault::Deliver);
+        shutdown.await.unwrap().unwrap();
+
+        assert_eq!(log.attempts(), [1, 2]);
     }
 }
