@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::driver::{JobAssignment, JobDriver, RetiredJob, RunDependencies};
@@ -22,7 +23,7 @@ pub(super) struct JobDispatcher<'a> {
     /// its [`RunDependencies::own_runs`], a channel that closes when its runs have ended.
     removed_jobs: RemovedJobs<watch::Sender<()>>,
     /// The channel to each driver, by job name. A removed job keeps its entry until its driver has recorded all results
-    /// and finished, because a second driver for the same name would start the first driver's runs again (S2).
+    /// and finished, because a second driver for the same name would take the first driver's runs for interrupted.
     drivers: BTreeMap<String, watch::Sender<JobAssignment>>,
 }
 
@@ -75,7 +76,7 @@ impl<'a> JobDispatcher<'a> {
             let dependencies = dependencies_for(name, definition.as_deref(), last, control, &mut self.removed_jobs);
             JobAssignment {
                 name: name.to_owned(),
-                former_names: former_names.remove(name).unwrap_or_default(),
+                former_names: former_names.remove(name).unwrap_or_else(|| unused_former_names(last, control)),
                 definition,
                 control: control.for_job(name),
                 dependencies,
@@ -165,6 +166,13 @@ impl<'a> JobDispatcher<'a> {
     }
 }
 
+/// Returns the former names of the `last` assignment that no job has now. The control record forgets a job's former
+/// names when the job is removed, but its driver may not have moved their records yet.
+fn unused_former_names(last: Option<&JobAssignment>, control: &Control) -> Vec<(String, RenameSource)> {
+    let Some(last) = last else { return Vec::new() };
+    last.former_names.iter().filter(|(former, _)| !control.jobs.contains(former)).cloned().collect()
+}
+
 /// Decides which runs of removed jobs a job must wait for, and through which channel other jobs can wait for its runs.
 /// The job keeps these dependencies from its `last` assignment, unless it was renamed or added again.
 fn dependencies_for(
@@ -186,7 +194,8 @@ fn dependencies_for(
         Some(definition) => removed_jobs.runs_awaited_by(definition.job.identity(), control.former_names(name)),
         None => Vec::new(),
     };
-    Arc::new(RunDependencies { own_runs: watch::Sender::new(()), awaited_runs })
+    let (own_runs, initial_guard) = watch::channel(());
+    Arc::new(RunDependencies { own_runs, initial_guard: Mutex::new(Some(initial_guard)), awaited_runs })
 }
 
 /// Sends `latest` only if it differs from the channel's value, so that the receivers are not woken needlessly.

@@ -1,7 +1,7 @@
 //! Jobs that replace other jobs under a new name. Most jobs here have a derived name, like the lines of a crontab:
 //! editing such a job changes its name, and the leader has to guess which removed job it replaces.
 
-use dynamo_elector::schedule::JobSet;
+use dynamo_elector::schedule::{Delivery, JobSet};
 
 use super::*;
 use crate::support::slow;
@@ -292,4 +292,36 @@ async fn lines_edited_while_their_starts_are_in_flight_run_once() {
     sleep(5_000).await;
 
     assert_eq!(runs(&log), ["v2 01", "v2 01"]);
+}
+
+/// A line gets a name during its run from 60 s to 160 s, and loses that name before the leader can move its record.
+#[tokio::test(start_paused = true)]
+async fn rename_that_is_undone_before_the_record_moves_starts_nothing_beside_the_run() {
+    for (delivery, expected_minutes, expected_attempts) in [
+        (Delivery::AtMostOnce, vec![1, 2, 3], vec![1, 1, 1]),
+        (Delivery::AtLeastOnce, vec![1, 1, 2, 3], vec![1, 2, 1, 1]),
+    ] {
+        for fault in [Fault::Throttle, Fault::LoseRequest] {
+            let _case = case!(delivery, fault);
+            let job = |job: Job| job.delivery(delivery).overlap(Overlap::Queue).catch_up(CATCH_UP_ALL);
+            let Replica { locks, log, schedule, .. } = &Replica::start(job(derived(OLD)), |_| work_for(100_000)).await;
+            sleep(70_000).await;
+            locks.faults.set(move |call| {
+                let writes_job = is_update(call) && key_of(call).contains("#job#");
+                if writes_job { fault.clone() } else { Fault::Deliver }
+            });
+
+            schedule.replace_jobs(JobSet::new().job(job(every_minute("backup").replaces(OLD)), log.work())).unwrap();
+            sleep(5_000).await;
+            schedule.replace_jobs(JobSet::new().job(job(derived(OLD)), log.work())).unwrap();
+            sleep(55_000).await;
+            locks.faults.set(|_| Fault::Deliver);
+
+            sleep(29_000).await;
+            assert_eq!(scheduled_minutes(log), [1], "no run may start while the first run is in progress");
+            sleep(30_000).await;
+            assert_eq!(scheduled_minutes(log), expected_minutes);
+            assert_eq!(log.attempts(), expected_attempts);
+        }
+    }
 }
