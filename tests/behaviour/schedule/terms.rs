@@ -5,7 +5,8 @@ use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
 
 use super::*;
-use crate::support::{Lines, between, drop_after, millis};
+use crate::checks::poll_for;
+use crate::support::{Lines, between, cut, drop_after, millis, since};
 use crate::telemetry::documented::scrape::{Scrape, recorder};
 
 #[tokio::test(start_paused = true)]
@@ -67,6 +68,46 @@ async fn second_schedule_of_a_term_runs_nothing() {
     assert_eq!(log.ids().len(), 1);
     leadership.resign().await;
     elector.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lead_after_campaign_returns_although_a_run_outlasts_the_lease() {
+    #[derive(Debug, Clone, Copy)]
+    enum TermEnd {
+        Outage,
+        ForcedRelease,
+        Resignation,
+    }
+
+    for end in [TermEnd::Outage, TermEnd::ForcedRelease, TermEnd::Resignation] {
+        let _case = case!(end);
+        let locks = scheduler().await;
+        let elector = new_elector(&locks);
+        let log = Log::default();
+        let job = Job::once("j", at_second(1)).at_most_once();
+        let builder = Schedule::builder(&elector).control_poll(millis(100));
+        let schedule = builder.job(job, log.before(|_| std::future::pending())).build().unwrap();
+        let leadership = elector.campaign().await.unwrap();
+        let view = leadership.view();
+        let lead_view = leadership.view();
+        let lead = tokio::spawn(async move { schedule.lead(lead_view).await });
+        sleep(2_000).await;
+        assert_eq!(log.attempts(), [1]);
+
+        match end {
+            TermEnd::Outage => cut(&locks.faults),
+            TermEnd::ForcedRelease => _ = locks.force_release("e").await.unwrap(),
+            TermEnd::Resignation => drop(leadership),
+        }
+        within(15_000, poll_for("the end of the lease", 10, || !view.is_valid())).await;
+        locks.faults.set(|_| Fault::Deliver);
+        let earlier_calls = locks.faults.calls().len();
+
+        within(12_000, lead).await.unwrap();
+        let later_keys: Vec<String> = since(&locks.faults, earlier_calls).iter().map(key_of).collect();
+        assert!(!later_keys.contains(&"e#schedule".to_owned()), "{later_keys:?}");
+        assert_eq!(view.hard_limit_in(), Duration::ZERO, "the run must get all the time that the lease leaves");
+    }
 }
 
 #[tokio::test(start_paused = true)]
