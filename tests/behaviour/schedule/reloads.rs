@@ -155,6 +155,22 @@ async fn one_time_job_runs_once_even_if_its_time_has_passed() {
     assert_eq!(runs(&log), ["past 00:10", "again 00:40", "again 01:20"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_time_job_at_the_unix_epoch_runs_once() {
+    let locks = scheduler().await;
+    let log = Log::default();
+    sleep(30_000).await;
+
+    for _deployment in 0..2 {
+        let (schedule, service) = run_job(&locks, Job::once("j", SystemTime::UNIX_EPOCH).at_most_once(), log.work());
+        sleep(5_000).await;
+
+        assert_eq!(log.ids(), ["j@1970-01-01T00:00:00Z"]);
+        assert_eq!(past_states(&schedule).await, ["succeeded"]);
+        service.shutdown().await.unwrap();
+    }
+}
+
 #[test]
 fn one_time_job_before_1970_is_invalid() {
     let job = Job::once("j", SystemTime::UNIX_EPOCH - SECOND).at_most_once();
