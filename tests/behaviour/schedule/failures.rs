@@ -3,7 +3,7 @@
 use dynamo_elector::schedule::{FailureKind, JobFailure};
 
 use super::*;
-use crate::support::snapshot;
+use crate::support::{simulated, snapshot};
 use crate::telemetry::documented::scrape::recorder;
 
 /// The failures that `on_failure` has received.
@@ -177,5 +177,34 @@ async fn interrupted_lingering_work_counts_as_a_failure_of_its_job() {
     for failure in reports.take::<2>() {
         assert_eq!(failure.kind, FailureKind::Interrupted);
         assert_eq!(failure.reason, "no disk");
+    }
+}
+
+/// A runtime that ends drops its tasks in an order that depends on their ids. With several runs and several rounds,
+/// some runs are dropped before the schedule's task.
+#[test]
+fn run_that_is_dropped_with_its_runtime_is_not_reported_as_failed() {
+    for round in 0..4 {
+        let reports = Reports::default();
+        let log = Log::default();
+
+        let _leader = simulated(round, async |_| {
+            let locks = scheduler().await;
+            for _ in 0..round {
+                tokio::spawn(async {});
+            }
+
+            let mut builder = reports.schedule_on(&locks, "web-1");
+            for name in ["a", "b", "c", "d"] {
+                let job = Job::once(name, at_second(1)).at_most_once();
+                builder = builder.job(job, log.before(|_| std::future::pending()));
+            }
+            let leader = start_schedule(builder);
+            sleep(2_000).await;
+            (locks, leader)
+        });
+
+        assert_eq!(log.attempts(), [1; 4]);
+        let [] = reports.take();
     }
 }
