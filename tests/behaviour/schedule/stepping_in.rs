@@ -48,6 +48,39 @@ async fn run_cancelled_without_a_leader_is_not_repeated_by_the_next_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cancelling_the_run_of_a_dead_leader_does_not_cost_the_next_occurrence() {
+    #[derive(Debug, Clone, Copy)]
+    enum Cause {
+        Timetable,
+        Backfill,
+    }
+
+    // The leader crashes during a run, and the next leader starts after the next occurrence has become due.
+    for (cause, crash_at, next_minute) in [(Cause::Timetable, 70_000, 2), (Cause::Backfill, 30_000, 1)] {
+        let _case = case!(cause);
+        let job = Job::every("j", MINUTE).at_least_once();
+        let first = Replica::start(job.clone(), |_| std::future::pending()).await;
+        let successor = first.locks.peer(2).await;
+        sleep(5_000).await;
+        if matches!(cause, Cause::Backfill) {
+            first.admin.backfill("j", at_second(0), at_second(0)).await.unwrap();
+        }
+        sleep(crash_at - 5_000).await;
+        first.locks.fail_keeper();
+
+        let cancelled = ScheduleAdmin::new(&successor, "e").unwrap().cancel("j").await.unwrap();
+        assert_eq!(cancelled.runs.len(), 1);
+        sleep(55_000).await;
+        let log = Log::default();
+        let (schedule, _second) = start(&successor, job, &log, quick);
+        sleep(20_000).await;
+
+        assert!(scheduled_minutes(&log).contains(&next_minute), "{log:?}");
+        assert_eq!(status(&schedule).await.missed, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn wait_for_a_run_ends_with_its_last_attempt() {
     let job = Job::on_trigger("j").at_most_once().retry(1, MINUTE);
     let replica = Replica::start(job, async |run: Run| Err(format!("attempt {}", run.attempt()).into())).await;
