@@ -16,7 +16,7 @@ use aws_smithy_runtime_api::client::result::ConnectorError;
 use tokio::time::{Instant, timeout};
 
 use super::profile::{AwsProfile, variable};
-use crate::output::NoCredentials;
+use crate::output::{NoCredentials, without_session_token};
 
 /// The time limit for loading credentials, which is the same as in the library.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,7 +142,7 @@ impl CredentialsSource {
             _ => self.advice.as_deref(),
         };
         let error = anyhow::Error::new(error);
-        let mut causes: Vec<_> = error.chain().map(ToString::to_string).collect();
+        let mut causes: Vec<_> = error.chain().map(|cause| without_session_token(&cause.to_string())).collect();
         causes.dedup();
         let message = format!("no credentials from {}: {}", self.name, causes.join(": ").trim());
 

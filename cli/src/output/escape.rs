@@ -24,6 +24,17 @@ pub(crate) fn escape(text: &str) -> String {
     line
 }
 
+/// Cuts a message off after the name of the header that carries the AWS session token. A refusal of a signature repeats
+/// the signed headers.
+pub(crate) fn without_session_token(message: &str) -> String {
+    const HEADER: &str = "x-amz-security-token";
+
+    match message.to_ascii_lowercase().find(HEADER) {
+        Some(start) => format!("{}…", &message[..start + HEADER.len()]),
+        None => message.to_owned(),
+    }
+}
+
 /// Quotes `word` if necessary, so that a shell reads it as one literal argument.
 pub(crate) fn shell_quote(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "_-./:".contains(c));

@@ -16,7 +16,7 @@ use super::scan::{self, ScanResult, ScannedRecord, Scanner};
 use super::tracked_election::{StatusSource, TrackedElection};
 use super::{View, sample_interval};
 use crate::connect::{self, StoreOptions};
-use crate::output::InvalidInput;
+use crate::output::{InvalidInput, without_session_token};
 
 #[derive(Debug, Args)]
 pub(crate) struct TableOptions {
@@ -85,7 +85,7 @@ impl<'a> TableView<'a> {
                 self.apply_scan(scan);
                 None
             }
-            Err(error) => Some(format!("{error:#}")),
+            Err(error) => Some(without_session_token(&format!("{error:#}"))),
         };
         *self.view.scan_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
         self.view.notify();

@@ -25,6 +25,7 @@ mod pauses;
 mod reading;
 mod same_name;
 mod self_test;
+mod session_token;
 mod shared_file;
 mod short_lived;
 mod spelling;

@@ -14,7 +14,7 @@ use dynamo_elector::{Lock, LockRecord, ReleaseOutcome};
 use serde::{Deserialize, Serialize};
 
 use crate::connect::StoreOptions;
-use crate::output::{InvalidInput, escape};
+use crate::output::{InvalidInput, escape, without_session_token};
 
 const COPY_ATTRIBUTE: &str = "onceKeys";
 /// The attribute to which the library moves a lock's data while an election uses the record.
@@ -137,7 +137,7 @@ pub(super) async fn store_key_and_release(store: &StoreOptions, lock: Lock, key:
     if let Err(error) = copied {
         let key = escape(key);
         if is_stored_in_data {
-            let why = format!("{error:#}");
+            let why = without_session_token(&format!("{error:#}"));
             tracing::warn!(
                 "{key} is recorded as done, but writing the backup of that record has failed. The command runs again \
                  for {key} only if an election or another program overwrites the data of this lock. The error: {}",

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::guard_kind::GuardKind;
 use super::helper_process::HelperProcess;
 use crate::connect::StoreOptions;
-use crate::output::{inform, report};
+use crate::output::{inform, report, without_session_token};
 
 /// How long a guard waits for the supervisor's death after the socket has closed. A dying process closes its files
 /// shortly before its children get a new parent.
@@ -267,7 +267,8 @@ impl HelperProcess for ReleaseProcess {
             )),
             Ok(_) => {}
             Err(error) => {
-                report(format_args!("the lease of a killed process runs out, since it can't be released: {error:#}"));
+                let why = without_session_token(&format!("{error:#}"));
+                report(format_args!("the lease of a killed process runs out, since it can't be released: {why}"));
                 return ExitCode::from(crate::exit::FAILED);
             }
         }
