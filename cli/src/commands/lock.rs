@@ -134,8 +134,12 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     let signals = stop.clone();
     let result = supervisor.run(&InterruptibleLease::new(&lock, async move { _ = signals.received().await })).await;
     // Read the state of the lock before `--settle`, because a loss during that wait has not interrupted the command.
-    let end = supervisor.term_end(&lock, result.map_err(|error| format!("{error:#}")));
+    let mut end = supervisor.term_end(&lock, result.map_err(|error| format!("{error:#}")));
     supervisor.settle(&lock).await;
+    if options.once.is_some() {
+        // The key is not stored yet, so such a loss may have let another process run the command again.
+        end = supervisor.term_end(&lock, end.outcome);
+    }
 
     // All processes of the command have ended, so the lock can be released.
     if let Some(key) = &options.once

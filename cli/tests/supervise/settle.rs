@@ -99,6 +99,21 @@ fn lock_exits_with_the_status_of_its_command_after_an_outage() {
     assert_eq!(lock.code(), 0);
 }
 
+/// The key is stored after `--settle`, so another process may have run the command again.
+#[test]
+fn lock_with_once_reports_a_loss_before_its_key_is_stored() {
+    let remote = Remote::start();
+    let lock = remote.command(&["lock", "k", "--once", "v1", "--settle", "1h", "--", "sh", "-c", "echo >> ends"]);
+    let mut lock = remote.place.logged(lock);
+
+    lose_lease_after_the_end(&remote);
+    // The second signal ends `--settle`.
+    lock.signal(Signal::TERM);
+    lock.signal_again(Signal::TERM);
+
+    assert_eq!(lock.code(), exit::LEASE_LOST);
+}
+
 #[test]
 fn stop_signal_keeps_the_status_of_a_command_that_has_ended() {
     let place = Place::new();
