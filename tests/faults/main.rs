@@ -56,7 +56,7 @@
 //! - The clock stops, or drifts beyond the limit: mutual exclusion may fail, but fencing still rejects stale writes.
 //! - The wall clock is wrong: the protocol is unaffected; DynamoDB may refuse signatures.
 //! - Work fails or panics: the leader releases, and campaigns again after a pause.
-//! - User code blocks or drops its runtime: the keeper continues.
+//! - User code blocks or drops its runtime: the keeper continues; a term that it wins and ends meanwhile gets no work.
 //! - A resolver or interceptor panics: the request counts as failed.
 //! - A waker, recorder or subscriber panics: that wake-up or event is lost.
 //! - The keeper fails: all its leases end without a release, and `is_live` is `false`.
@@ -79,6 +79,7 @@ mod pair;
 mod partitions;
 mod random;
 mod random_ends;
+mod random_locks;
 mod reconnects;
 mod records;
 mod shards;

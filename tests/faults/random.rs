@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Timing};
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use self::network::{NetworkFaults, Stage};
@@ -56,13 +57,14 @@ impl Instruction {
     fn random(rng: &mut fastrand::Rng, stage: Stage) -> Self {
         // The stages that run after `Stage::Everything` never pause the election, because it must have a leader at the
         // end of the test.
-        let choices = if stage == Stage::Everything { 0..8 } else { 0..6 };
+        let choices = if stage == Stage::Everything { 0..11 } else { 0..9 };
         match rng.u32(choices) {
             0..=2 => Self::Transfer,
             3 => Self::HandOff,
             4 => Self::Resign,
-            5 => Self::Resume,
-            6 => Self::Pause,
+            // Resumes outnumber pauses, so that no seed spends most of its time without a leader.
+            5..=8 => Self::Resume,
+            9 => Self::Pause,
             _ => Self::PauseAfterTerm,
         }
     }
@@ -100,11 +102,37 @@ impl<'a> Election<'a> {
 
         let mut network = NetworkFaults::new(self.rng.fork());
         let stage = Arc::clone(&self.stage);
-        replica.set_network(move || network.next(*stage.lock().unwrap()));
+        replica.set_network(move |_| network.next(*stage.lock().unwrap()));
+        self.disturb_some_wins(&replica);
 
-        let worker = Worker { name: replica.name.clone(), resource: Arc::clone(&self.resource), rng: self.rng.fork() };
-        drop(elector.start(worker).unwrap());
+        // The elector spawns the task of a service itself, so a stall only affects the replicas that use `run`.
+        let mut worker =
+            Worker { name: replica.name.clone(), resource: Arc::clone(&self.resource), rng: self.rng.fork() };
+        if self.rng.bool() {
+            drop(elector.start(worker).unwrap());
+        } else {
+            let work = move |leadership| worker.fork().run(leadership).boxed();
+            tokio::spawn(replica.stallable(async move { elector.run(work).await }));
+        }
         replica
+    }
+
+    /// Stalls or suspends the replica after some of its wins, before the work of that term can begin.
+    fn disturb_some_wins(&mut self, replica: &Replica) {
+        let stage = Arc::clone(&self.stage);
+        let mut rng = self.rng.fork();
+
+        replica.on_each_win(move |replica| {
+            if *stage.lock().unwrap() != Stage::Everything {
+                return;
+            }
+            match rng.u8(..6) {
+                0 => replica.stall(&mut rng),
+                // The machine resumes around the deadline of the term.
+                1 => replica.suspend(millis(rng.u64(7_000..11_000))),
+                _ => {}
+            }
+        });
     }
 
     /// Runs for `time` with the faults of `stage`, and checks mutual exclusion throughout.
@@ -133,6 +161,7 @@ impl<'a> Election<'a> {
             }
             32..=45 => self.instruct(index, stage),
             46..=47 if stage == Stage::Everything => self.damage_instruction().await,
+            48..=51 if stage == Stage::Everything => self.replicas[index].stall(&mut self.rng),
             _ => {}
         }
     }

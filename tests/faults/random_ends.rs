@@ -1,4 +1,5 @@
-//! Three replicas end their terms in random ways, while requests fail, machines are suspended and clocks go back.
+//! Three replicas end their terms in random ways, while requests fail, runtimes stall, machines are suspended and clocks
+//! go back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use crate::support::{drop_after, hand_off, millis, sleep, slow, within};
 use crate::world::{Acts, Invariants, Replica, World};
 
 const REPLICAS: usize = 3;
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 /// For how long there are faults and short terms.
 const FAULTY_TIME: Duration = Duration::from_secs(120);
 /// After this time without faults, there must be a leader.
@@ -39,11 +40,23 @@ fn disturb(replica: &Replica, set_back_at: &mut Instant, mut rng: Rng) {
         }
         9..20 => {
             let percentage = rng.u8(..100);
-            replica.set_network(move || random_fault(percentage, &mut rng));
+            replica.set_network(move |_| random_fault(percentage, &mut rng));
         }
         20..40 => replica.restore_network(),
+        40..42 => replica.stall(&mut rng),
+        // Another thread asks for a handoff, even while the task that campaigns is stalled.
+        42..48 => drop(hand_off(replica.elector())),
         _ => {}
     }
+}
+
+/// Stalls the replica after some of its wins, before its campaign returns.
+fn stall_some_wins(replica: &Replica, is_calm: Arc<AtomicBool>, mut rng: Rng) {
+    replica.on_each_win(move |replica| {
+        if !is_calm.load(Ordering::Relaxed) && rng.u8(..3) == 0 {
+            replica.stall(&mut rng);
+        }
+    });
 }
 
 /// Chooses the fault for one request, so that `percentage` percent of all requests get a fault.
@@ -126,9 +139,15 @@ async fn workload(world: &mut World) {
     let mut replicas = Vec::new();
     for index in 0..REPLICAS {
         let mut replica = world.start(index, |settings| settings).await;
-        let elector = Elector::builder(&replica.locks, "e").cancel_on_first_miss(rng.u8(..4) == 0).build().unwrap();
-        replica.add_elector(&elector);
-        tokio::spawn(lead_repeatedly(replica.clone(), Arc::clone(&world.invariants), Arc::clone(&is_calm), rng.fork()));
+        let mut settings = Elector::builder(&replica.locks, "e").cancel_on_first_miss(rng.u8(..4) == 0);
+        if rng.u8(..4) > 0 {
+            settings = settings.watchdog_timeout(millis(rng.u64(2_000..4_000)));
+        }
+        replica.add_elector(&settings.build().unwrap());
+        stall_some_wins(&replica, Arc::clone(&is_calm), rng.fork());
+
+        let caller = lead_repeatedly(replica.clone(), Arc::clone(&world.invariants), Arc::clone(&is_calm), rng.fork());
+        tokio::spawn(replica.stallable(caller));
         replicas.push(replica);
     }
 

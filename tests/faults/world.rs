@@ -1,24 +1,30 @@
-//! Replicas of elections on one table, whose networks, machines and processes fail.
+//! Replicas of elections and callers of locks on one table, whose networks, machines and processes fail.
 //!
 //! A [`World`] starts replicas, injects faults, keeps a journal and checks the [invariants](Invariants). A workload
-//! decides what the leaders do and which faults happen. The workloads are in `random`, `random_ends` and `soak`.
+//! decides what the leaders and holders do, and which faults happen. The workloads are in `random`, `random_ends`,
+//! `random_locks` and `soak`.
 //!
 //! `FAULT_SEEDS=n` runs this many seeds of a random workload. `FAULT_SEED=n` runs that seed and prints its journal.
 
 mod invariants;
 mod journal;
+mod locks;
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::ready;
 use std::time::Duration;
 
 use dynamo_elector::testing::{Call, Fault, Faults};
-use dynamo_elector::{Elector, Embedded, LockClient, LockClientBuilder, Timing};
+use dynamo_elector::{Elector, Embedded, LockClient, LockClientBuilder, Timing, Transition};
+use futures::StreamExt;
 use tokio::time::Instant;
 
 use self::invariants::Excuse;
 pub(crate) use self::invariants::{Acts, Invariants};
+pub(crate) use self::locks::LockInvariants;
 use crate::roles::Role;
 use crate::support::{Idle, cut, key_of, simulated, sleep};
 
@@ -30,6 +36,7 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) engine: Embedded,
     pub(crate) invariants: Arc<Invariants>,
+    pub(crate) lock_invariants: Arc<LockInvariants>,
     /// The network of each process that was started.
     networks: Vec<Faults>,
     /// How many requests have met a fault.
@@ -98,7 +105,8 @@ impl World {
         settings.create_table().simulated(seed).build().await.unwrap();
 
         let invariants = Arc::new(Invariants::new());
-        Self { seed, engine, invariants, networks: Vec::new(), fault_count: Arc::default() }
+        let lock_invariants = Arc::new(LockInvariants::new(&engine, &invariants));
+        Self { seed, engine, invariants, lock_invariants, networks: Vec::new(), fault_count: Arc::default() }
     }
 
     /// Starts a new process with the owner name `node-INDEX`. The process's network has no faults yet.
@@ -123,7 +131,9 @@ impl World {
             electors: Vec::new(),
             network,
             stopped_until: Arc::default(),
+            stalled_until: Arc::new(Mutex::new(Instant::now())),
             invariants: Arc::clone(&self.invariants),
+            lock_invariants: Arc::clone(&self.lock_invariants),
             fault_count: Arc::clone(&self.fault_count),
         };
         replica.restore_network();
@@ -163,7 +173,10 @@ pub(crate) struct Replica {
     network: Faults,
     /// When the replica's machine resumes after [`Replica::stand_still`].
     stopped_until: Arc<Mutex<Option<Instant>>>,
+    /// When the replica's callers are polled again after [`Replica::stall`].
+    stalled_until: Arc<Mutex<Instant>>,
     invariants: Arc<Invariants>,
+    lock_invariants: Arc<LockInvariants>,
     fault_count: Arc<AtomicU64>,
 }
 
@@ -178,6 +191,21 @@ impl Replica {
     pub(crate) fn elector(&self) -> &Elector {
         let [elector] = &self.electors[..] else { panic!("{} has {} electors", self.name, self.electors.len()) };
         elector
+    }
+
+    /// Calls `callback` whenever the keeper has won a term, before the task that campaigns learns of that term.
+    pub(crate) fn on_each_win(&self, mut callback: impl FnMut(&Self) + Send + 'static) {
+        let replica = self.clone();
+        let mut transitions = self.elector().transitions();
+
+        // The keeper publishes the transition before it replies, and the runtime polls tasks in the order of their wakes.
+        tokio::spawn(async move {
+            while let Some(transition) = transitions.next().await {
+                if matches!(transition, Transition::Elected { .. }) {
+                    callback(&replica);
+                }
+            }
+        });
     }
 
     /// The names of the elections that the replica leads, according to their status.
@@ -200,19 +228,21 @@ impl Replica {
 
     /// Lets `next_fault` decide what happens to each further request. Each request also triggers a check of mutual
     /// exclusion.
-    pub(crate) fn set_network(&self, mut next_fault: impl FnMut() -> Fault + Send + 'static) {
-        let Self { name, stopped_until, invariants, fault_count, .. } = self.clone();
+    pub(crate) fn set_network(&self, mut next_fault: impl FnMut(&Call) -> Fault + Send + 'static) {
+        let Self { name, stopped_until, invariants, lock_invariants, fault_count, .. } = self.clone();
         self.network.set(move |call: &Call| {
             // While `stand_still` simulates a hypervisor pause, no request leaves the machine.
             let stands_still = stopped_until.lock().unwrap().is_some_and(|until| Instant::now() < until);
-            let fault = if stands_still { Fault::LoseRequest } else { next_fault() };
+            let fault = if stands_still { Fault::LoseRequest } else { next_fault(call) };
             if fault != Fault::Deliver {
                 fault_count.fetch_add(1, Ordering::Relaxed);
             }
             invariants.journal.call(&name, call, &fault);
 
-            // The key is the election's name. Auxiliary records add a suffix to that name, such as `#terms`.
             let key = key_of(call);
+            lock_invariants.on_request(&name, &key, call, &fault);
+
+            // The key is the election's name. Auxiliary records add a suffix to that name, such as `#terms`.
             let election = key.split('#').next().unwrap_or_default();
             invariants.check_exclusion_in(election);
             fault
@@ -220,7 +250,7 @@ impl Replica {
     }
 
     pub(crate) fn restore_network(&self) {
-        self.set_network(|| Fault::Deliver);
+        self.set_network(|_| Fault::Deliver);
     }
 
     /// Simulates a crash by cutting the process off from the store for good. The process's terms last until their
@@ -232,6 +262,36 @@ impl Replica {
             sleep(linger).await;
             shutdown.await;
         });
+    }
+
+    /// Returns a future that polls `caller`, except while the replica is [stalled](Self::stall).
+    pub(crate) fn stallable<F: Future>(&self, caller: F) -> impl Future<Output = F::Output> + use<F> {
+        let stalled_until = Arc::clone(&self.stalled_until);
+        async move {
+            let mut caller = pin!(caller);
+            let mut end_of_stall = pin!(tokio::time::sleep(Duration::ZERO));
+
+            std::future::poll_fn(|context| {
+                let until = *stalled_until.lock().unwrap();
+                if Instant::now() < until {
+                    end_of_stall.as_mut().reset(until);
+                    ready!(end_of_stall.as_mut().poll(context));
+                }
+                caller.as_mut().poll(context)
+            })
+            .await
+        }
+    }
+
+    /// Stops polling the replica's [stallable](Self::stallable) futures for 1 to 20 s, as a blocked runtime does. The
+    /// keeper continues, so it may win and lose leases meanwhile.
+    pub(crate) fn stall(&self, rng: &mut fastrand::Rng) {
+        let time = Duration::from_millis(rng.u64(1_000..=20_000));
+        self.note(&format!("stalls for {time:?}"));
+
+        let mut stalled_until = self.stalled_until.lock().unwrap();
+        *stalled_until = (Instant::now() + time).max(*stalled_until);
+        self.invariants.excuse(&self.name, Excuse::Suspended, *stalled_until + CLOCK_CHECK);
     }
 
     /// Suspends the replica's machine. Use this only on a leader: the simulation advances only this client's clock, so
@@ -279,7 +339,7 @@ fn two_leaders_are_found() {
             world.step(1_000).await;
         }
 
-        replicas[0].set_network(|| Fault::LoseRequest);
+        replicas[0].set_network(|_| Fault::LoseRequest);
         replicas[0].locks.stand_still(Duration::from_secs(60));
         world.step(20_000).await;
     });

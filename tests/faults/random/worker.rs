@@ -95,6 +95,15 @@ pub(super) struct Worker {
 }
 
 impl Worker {
+    /// A worker with its own random numbers, for one term of `Elector::run`.
+    pub(super) fn fork(&mut self) -> Self {
+        Self { name: self.name.clone(), resource: Arc::clone(&self.resource), rng: self.rng.fork() }
+    }
+
+    pub(super) async fn run(mut self, leadership: Leadership) -> WorkResult {
+        self.on_elected(leadership).await
+    }
+
     fn spawn_write(&mut self, leadership: &Leadership) {
         let fence = leadership.fence();
         let resource = Arc::clone(&self.resource);

@@ -22,7 +22,7 @@ pub(crate) enum Acts {
 pub(super) enum Excuse {
     /// The process may consider an expired lease valid (A5). Its writes with a stale fencing token must still fail.
     WrongClock,
-    /// The process knows that its lease has expired, but its work has had no time to stop.
+    /// The process knows that its lease has expired, but its work has not been polled since, and so could not stop.
     Suspended,
 }
 
@@ -95,7 +95,8 @@ impl Invariants {
         self.with_election(elector.name(), |election| election.electors.insert(process.to_owned(), elector.clone()));
     }
 
-    /// Notes that the work of a term begins. The work ends when the returned guard is dropped.
+    /// Notes that the work of a term begins, and checks that the term has not ended (I5). Call this in the first poll of
+    /// the work. The work ends when the returned guard is dropped.
     pub(crate) fn begin_work(
         self: &Arc<Self>,
         election: &str,
@@ -103,13 +104,22 @@ impl Invariants {
         leadership: &Leadership,
         acts: Acts,
     ) -> WorkGuard {
+        let end_reason = leadership.end_reason();
+        if end_reason.is_some() || !leadership.is_valid() {
+            let token = leadership.fencing_token();
+            self.report_violation(format!("{process} begins work in term {token}, which has ended: {end_reason:?}"));
+        }
+
         let work = Work { leadership: leadership.view(), acts };
         self.with_election(election, |election| election.work.insert(process.to_owned(), work));
         WorkGuard { invariants: Arc::clone(self), election: election.to_owned(), process: process.to_owned() }
     }
 
+    /// Exempts the process at least until `until`.
     pub(super) fn excuse(&self, process: &str, excuse: Excuse, until: Instant) {
-        self.excuses.lock().unwrap().insert((process.to_owned(), excuse), until);
+        let mut excuses = self.excuses.lock().unwrap();
+        let expires_at = excuses.entry((process.to_owned(), excuse)).or_insert(until);
+        *expires_at = until.max(*expires_at);
     }
 
     pub(super) fn is_excused(&self, process: &str, excuse: Excuse) -> bool {
@@ -149,7 +159,7 @@ impl Invariants {
     }
 
     /// Records a new term, and checks that its fencing token is above those of all earlier terms (I2).
-    fn check_new_term(&self, election: &str, process: &str, token: u64) {
+    pub(super) fn check_new_term(&self, election: &str, process: &str, token: u64) {
         let highest = self.highest_token(election);
         self.with_election(election, |election| election.fencing_tokens.push(token));
 
