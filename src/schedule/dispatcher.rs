@@ -74,14 +74,9 @@ impl<'a> JobDispatcher<'a> {
 
         let mut assignment_for = |name: &str, definition: Option<Arc<JobDefinition>>, last: Option<&JobAssignment>| {
             let dependencies = dependencies_for(name, definition.as_deref(), last, control, &mut self.removed_jobs);
-            let former_names = former_names.remove(name).unwrap_or_else(|| unused_former_names(last, control));
-            let starts_moves = last.is_none_or(|last| last.name != name);
-            if starts_moves {
-                self.term.unmoved_records.lock().extend(former_names.iter().map(|(former, _)| former.clone()));
-            }
             JobAssignment {
                 name: name.to_owned(),
-                former_names,
+                former_names: former_names.remove(name).unwrap_or_else(|| unused_former_names(last, control)),
                 definition,
                 control: control.for_job(name),
                 dependencies,
@@ -104,14 +99,7 @@ impl<'a> JobDispatcher<'a> {
             self.unfinished_runs.remove(&name);
             self.drivers.insert(name, sender);
         }
-
-        self.term.unmoved_records.lock().retain(|name| self.is_former_name(name));
         new_jobs
-    }
-
-    /// Whether `name` is among the former names of a driver. If not, no driver will move the record under that name.
-    fn is_former_name(&self, name: &str) -> bool {
-        self.drivers.values().any(|driver| driver.borrow().former_names.iter().any(|(former, _)| former == name))
     }
 
     /// Updates `removed_jobs`, the removed jobs whose runs a new job may have to wait for, given that the leader now

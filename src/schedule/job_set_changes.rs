@@ -3,7 +3,7 @@
 //!
 //! `docs/internals/unnamed-jobs.md` explains how edited crontab lines are matched.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -21,35 +21,6 @@ use crate::store::Versioned;
 
 /// The records of at most this many added or removed jobs are read or written concurrently.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-
-/// Returns whether the change to `jobs` must wait, because it adds a job under a name that still holds the record of a
-/// renamed job. If so, notes since when the added jobs have waited.
-///
-/// `dispatched` are the jobs of the last control record that the dispatcher has received.
-pub(super) fn postpone_if_needed(
-    term: &TermContext,
-    control: &Control,
-    jobs: &BTreeMap<String, Arc<JobDefinition>>,
-    dispatched: &BTreeSet<String>,
-) -> bool {
-    // The dispatcher may not have seen a rename yet, as at the start of a term. Its driver is then about to begin.
-    let mut unmoved = term.unmoved_records.lock().clone();
-    for name in jobs.keys().filter(|name| !dispatched.contains(*name)) {
-        unmoved.extend(control.former_names(name).iter().cloned());
-    }
-
-    let added: Vec<&String> = jobs.keys().filter(|name| !control.jobs.contains(*name)).collect();
-    let must_wait = added.iter().any(|name| unmoved.contains(*name));
-
-    let mut postponed = term.postponed_jobs.lock();
-    postponed.retain(|name, _| jobs.contains_key(name));
-    if must_wait {
-        for name in added {
-            postponed.entry(name.clone()).or_insert_with(|| term.clock.now());
-        }
-    }
-    must_wait
-}
 
 /// Prepares `control` and the job records for a leader that has `jobs`. The caller then stores `control`.
 ///

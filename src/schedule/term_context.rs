@@ -36,12 +36,6 @@ pub(super) struct TermContext {
     /// grouped by timetable. The dispatcher takes each group out when it starts the group's new jobs, to decide which
     /// runs of removed jobs they must wait for.
     pub(super) edited_groups: Mutex<Vec<EditedGroup>>,
-    /// The former names whose records the drivers have yet to move. No job gets such a name until then, because two
-    /// drivers would share one record (S2, S4).
-    pub(super) unmoved_records: Mutex<BTreeSet<String>>,
-    /// The added jobs whose change has had to wait for a record to move, each with the start of that wait. A job's
-    /// driver takes its entry out.
-    pub(super) postponed_jobs: Mutex<BTreeMap<String, Timestamp>>,
     /// For each job, the operators' requests that its driver has entered in the job's record, and that the control
     /// record may still list.
     pub(super) served_requests: Mutex<BTreeMap<String, ServedRequests>>,
