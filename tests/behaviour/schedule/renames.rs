@@ -325,3 +325,63 @@ async fn rename_that_is_undone_before_the_record_moves_starts_nothing_beside_the
         }
     }
 }
+
+fn throttle_job_records(locks: &TestClient) {
+    locks.faults.set(|call| {
+        let writes_job = is_update(call) && key_of(call).contains("#job#");
+        if writes_job { Fault::Throttle } else { Fault::Deliver }
+    });
+}
+
+fn once(name: &str) -> Job {
+    Job::once(name, at_second(60)).at_most_once()
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_job_keeps_its_record_if_another_job_gets_its_name_before_the_move() {
+    let Replica { locks, log, schedule, .. } = &Replica::start(once("a"), quick).await;
+    sleep(70_000).await;
+    throttle_job_records(locks);
+
+    schedule.replace_jobs(JobSet::new().job(once("b").replaces("a"), log.work())).unwrap();
+    sleep(5_000).await;
+    schedule.replace_jobs(JobSet::new().job(once("b"), log.work()).job(every_minute("a"), log.work())).unwrap();
+    sleep(5_000).await;
+    locks.faults.set(|_| Fault::Deliver);
+    sleep(120_000).await;
+
+    let ids = log.ids();
+    assert_eq!(ids.last().unwrap(), "a@1970-01-01T00:03:00Z");
+    assert!(ids.iter().all(|id| id.starts_with("a@")), "the one-time job has run again: {ids:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn undone_rename_loses_no_occurrence_that_was_due_meanwhile() {
+    let job = |name| every_minute(name).overlap(Overlap::Queue).catch_up(CATCH_UP_ALL);
+    let Replica { locks, log, schedule, .. } = &Replica::start(job("a"), quick).await;
+    sleep(70_000).await;
+    throttle_job_records(locks);
+
+    schedule.replace_jobs(JobSet::new().job(job("b").replaces("a"), log.work())).unwrap();
+    sleep(120_000).await;
+    schedule.replace_jobs(JobSet::new().job(job("a"), log.work())).unwrap();
+    sleep(10_000).await;
+    locks.faults.set(|_| Fault::Deliver);
+    sleep(50_000).await;
+
+    assert_eq!(scheduled_minutes(log), [1, 2, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rename_to_a_name_whose_record_is_denied_can_be_undone() {
+    let Replica { locks, log, schedule, .. } = &Replica::start(every_minute("a"), quick).await;
+    sleep(70_000).await;
+    locks.faults.set(|call| if key_of(call) == "e#job#b" { Fault::AccessDenied } else { Fault::Deliver });
+
+    schedule.replace_jobs(JobSet::new().job(every_minute("b").replaces("a"), log.work())).unwrap();
+    sleep(5_000).await;
+    schedule.replace_jobs(JobSet::new().job(every_minute("a"), log.work())).unwrap();
+    sleep(110_000).await;
+
+    assert_eq!(scheduled_minutes(log), [1, 2, 3]);
+}
