@@ -3,72 +3,27 @@
 
 mod caller;
 mod network;
+mod workload;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynamo_elector::{FencingTokens, LockClientBuilder, Timing};
+use dynamo_elector::Timing;
 use fastrand::Rng;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::caller::Caller;
 use self::network::{CallerNetwork, ReaderNetwork};
+use self::workload::{Counts, KEYS, Workload};
 use crate::checks::{assert_in_range, case};
 use crate::support::{millis, sleep};
 use crate::world::{LockInvariants, Outcome, Replica, World};
 
 const SEEDS: u64 = 1;
-const KEYS: [&str; 16] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"];
 const PROCESSES: usize = 4;
 const CALLERS_PER_PROCESS: usize = 2;
 const RUN_TIME: Duration = Duration::from_secs(60);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Workload {
-    /// The default settings, with fencing tokens.
-    Data,
-    /// Half of the acquisitions have `delete_on_release`.
-    DeleteOnRelease,
-    /// The clients have `heartbeats(false)`.
-    RequestedHeartbeats,
-}
-
-impl Workload {
-    fn configure(self, settings: LockClientBuilder) -> LockClientBuilder {
-        match self {
-            Self::Data => settings,
-            Self::DeleteOnRelease => settings.fencing_tokens(FencingTokens::Disabled),
-            Self::RequestedHeartbeats => settings.heartbeats(false),
-        }
-    }
-
-    /// The percentage of locks that are held for several seconds. A workload with fewer of them has more claims.
-    fn long_hold_percentage(self) -> u8 {
-        match self {
-            Self::Data => 70,
-            Self::DeleteOnRelease | Self::RequestedHeartbeats => 4,
-        }
-    }
-
-    /// How many tasks read records. They need locks that are held for long.
-    fn readers(self) -> usize {
-        match self {
-            Self::Data => 8,
-            Self::DeleteOnRelease | Self::RequestedHeartbeats => 1,
-        }
-    }
-}
-
-/// What the callers and the reader have done in a run.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Counts {
-    locks: u32,
-    failed_acquisitions: u32,
-    heartbeats: u32,
-    /// The reads during which one lock stayed valid.
-    reads_of_valid_locks: u32,
-}
 
 /// The timing of the process with this index. The first two send a further write before the last one counts as missed.
 fn timing(index: usize) -> Timing {
@@ -157,7 +112,7 @@ async fn read_repeatedly(replica: Replica, invariants: Arc<LockInvariants>, coun
             if invariants.valid_lock(key).is_none() {
                 break;
             }
-            if invariants.check_expiry(&replica, key).await {
+            if invariants.check_expiry(&replica.name, &replica.locks, key).await {
                 counts.lock().unwrap().reads_of_valid_locks += 1;
             }
             sleep(rng.u64(1..200)).await;

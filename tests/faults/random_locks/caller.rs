@@ -7,7 +7,7 @@ use dynamo_elector::{Acquire, Lock};
 use fastrand::Rng;
 use tokio::time::Instant;
 
-use super::{Counts, KEYS, Workload};
+use super::workload::{Counts, KEYS, Workload};
 use crate::support::{millis, sleep, text};
 use crate::world::{LockInvariants, Replica};
 
@@ -128,13 +128,13 @@ impl Caller {
         let has_second = self.rng.u8(..6) == 0;
         let second_after = self.up_to_periods(1.0);
 
-        let first = self.invariants.check_heartbeat(&self.replica, lock, data);
+        let first = self.invariants.check_heartbeat(&self.replica.name, &self.replica.locks, lock, data);
         if !has_second {
             return first.await;
         }
         let second = async {
             tokio::time::sleep(second_after).await;
-            self.invariants.check_heartbeat(&self.replica, lock, None).await
+            self.invariants.check_heartbeat(&self.replica.name, &self.replica.locks, lock, None).await
         };
         futures::future::join(first, second).await == (true, true)
     }

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, Weak};
 
 use aws_smithy_types::base64;
 use dynamo_elector::testing::{Call, Fault};
-use dynamo_elector::{Embedded, Lock, Timing};
+use dynamo_elector::{Embedded, Lock, LockClient, Timing};
 use futures::FutureExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Invariants, Replica};
+use super::invariants::Invariants;
 use crate::support::sleep;
 
 /// What the test knows about one key.
@@ -158,9 +158,14 @@ impl LockInvariants {
 
     /// Requests a heartbeat, and returns whether it has succeeded. Checks that it fails only if the lock ends, and that
     /// it does not stay pending for a heartbeat period in which no request of this process for the key meets a fault.
-    pub(crate) async fn check_heartbeat(&self, replica: &Replica, lock: &Lock, data: Option<String>) -> bool {
+    pub(crate) async fn check_heartbeat(
+        &self,
+        process: &str,
+        locks: &LockClient,
+        lock: &Lock,
+        data: Option<String>,
+    ) -> bool {
         let key = lock.key().to_string();
-        let process = &replica.name;
         let mut heartbeat = lock.heartbeat();
         if let Some(data) = data {
             self.allow_overwrite(&key, &data);
@@ -173,7 +178,7 @@ impl LockInvariants {
                 sleep(20).await;
                 let healthy_from = self.with_key(&key, |state| state.healthy_from.get(process).copied());
                 let due_from = healthy_from.unwrap_or(requested_at).max(requested_at);
-                if due_from.elapsed() > replica.locks.timing().heartbeat() {
+                if due_from.elapsed() > locks.timing().heartbeat() {
                     return;
                 }
             }
@@ -195,16 +200,16 @@ impl LockInvariants {
 
     /// Reads the record. If one lock was valid from the send to the response, checks that the record has not expired,
     /// and returns `true`.
-    pub(crate) async fn check_expiry(&self, replica: &Replica, key: &str) -> bool {
+    pub(crate) async fn check_expiry(&self, process: &str, locks: &LockClient, key: &str) -> bool {
         // A strong reference would delay the release of the lock.
         let lock = self.valid_lock(key).map(|lock| Arc::downgrade(&lock)).unwrap_or_default();
-        let Ok(record) = replica.locks.get(key).await else { return false };
+        let Ok(record) = locks.get(key).await else { return false };
         if !lock.upgrade().is_some_and(|lock| lock.is_valid()) {
             return false;
         }
 
         if record.as_ref().is_none_or(|record| record.is_expired()) {
-            let violation = format!("{} sees {key} as expired while its holder is valid: {record:?}", replica.name);
+            let violation = format!("{process} sees {key} as expired while its holder is valid: {record:?}");
             self.invariants.report_violation(violation);
         }
         true
