@@ -18,7 +18,7 @@ const EXPECTED: [(Mutant, &str, &[&str]); 38] = [
     (Mutant::TriggerServedAgain, "a request is served again and again", &["S2"]),
     (Mutant::MissedNotCounted, "occurrences are left out without being counted", &["S3"]),
     (Mutant::OpenRunsForgotten, "a new leader forgets the runs of earlier ones", &["S3"]),
-    (Mutant::BacklogForgotten, "what nobody could start counts as overlapping", &["S3", "S6"]),
+    (Mutant::BacklogForgotten, "what nobody could start counts as overlapping", &["S3", "S6", "S10"]),
     (Mutant::BackfillPushesOut, "occurrences are left out because of a backfilled run", &["S3"]),
     (Mutant::DeletedRecordIgnored, "a run starts beside one whose record was deleted", &["S4"]),
     (Mutant::OverlapIgnored, "a run starts whatever else is in progress", &["S4"]),
