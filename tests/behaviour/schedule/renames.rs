@@ -385,3 +385,25 @@ async fn rename_to_a_name_whose_record_is_denied_can_be_undone() {
 
     assert_eq!(scheduled_minutes(log), [1, 2, 3]);
 }
+
+/// Both changes arrive while the driver waits for the response to its write of the run's result.
+#[tokio::test(start_paused = true)]
+async fn renamed_job_keeps_its_record_if_another_job_gets_its_name_during_one_request() {
+    for gap in [100, 200, 300] {
+        let _case = case!(gap);
+        let Replica { locks, log, schedule, .. } = &Replica::start(once("a"), |_| work_for(2_000)).await;
+        sleep(61_000).await;
+        locks.faults.set(|call| {
+            let writes_job = is_update(call) && key_of(call).contains("#job#");
+            if writes_job { slow(0, 800) } else { Fault::Deliver }
+        });
+        sleep(1_100).await;
+
+        schedule.replace_jobs(JobSet::new().job(once("b").replaces("a"), log.work())).unwrap();
+        sleep(gap).await;
+        schedule.replace_jobs(JobSet::new().job(once("b"), log.work()).job(every_minute("a"), log.work())).unwrap();
+        sleep(20_000).await;
+
+        assert_eq!(log.ids(), ["a@1970-01-01T00:01:00Z"], "the one-time job must not run again");
+    }
+}
