@@ -23,7 +23,7 @@ pub(super) struct JobDispatcher<'a> {
     /// its [`RunDependencies::own_runs`], a channel that closes when its runs have ended.
     removed_jobs: RemovedJobs<watch::Sender<()>>,
     /// The channel to each driver, by job name. A removed job keeps its entry until its driver has recorded all results
-    /// and finished, because a second driver for the same name would take the first driver's runs for interrupted.
+    /// and finished, because a second driver for the same name would start the first driver's runs again (S2).
     drivers: BTreeMap<String, watch::Sender<JobAssignment>>,
 }
 
@@ -139,6 +139,7 @@ impl<'a> JobDispatcher<'a> {
                 let latest_driver = former_names.iter().rev().find_map(|former| self.drivers.remove_entry(*former));
                 if let Some((former, driver)) = latest_driver {
                     self.removed_jobs.forget(|removed| removed == former);
+                    self.term.left_names.lock().insert(former);
                     self.drivers.insert(name.clone(), driver);
                 }
             }

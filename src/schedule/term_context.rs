@@ -32,6 +32,9 @@ pub(super) struct TermContext {
     /// The jobs whose unfinished runs this term will report if they are removed, or has already reported. The set
     /// prevents a second report.
     pub(super) tracked_jobs: Mutex<BTreeSet<String>>,
+    /// The names that drivers have left in renames. Until its move, the record under such a name can show runs that the
+    /// renamed job's driver has begun.
+    pub(super) left_names: Mutex<BTreeSet<String>>,
     /// The crontab lines that the latest change of the jobs has replaced and that could not be paired as renames,
     /// grouped by timetable. The dispatcher takes each group out when it starts the group's new jobs, to decide which
     /// runs of removed jobs they must wait for.

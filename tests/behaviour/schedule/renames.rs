@@ -407,3 +407,36 @@ async fn renamed_job_keeps_its_record_if_another_job_gets_its_name_during_one_re
         assert_eq!(log.ids(), ["a@1970-01-01T00:01:00Z"], "the one-time job must not run again");
     }
 }
+
+/// If the write of the start times out, the job's driver finishes. The next driver then finds a run that is recorded
+/// under its own fencing token, and that has never begun.
+#[tokio::test(start_paused = true)]
+async fn start_that_is_applied_late_runs_once_after_a_rename_or_a_removal() {
+    for delay in [3_000, 6_000, 9_000, 12_000, 20_000] {
+        for is_renamed in [true, false] {
+            let _case = case!(delay, is_renamed);
+            let Replica { locks, log, schedule, .. } = &Replica::start(once("a"), quick).await;
+            sleep(59_900).await;
+            locks.faults.set(move |call| {
+                let writes_schedule = is_update(call) && key_of(call).starts_with("e#");
+                if writes_schedule { slow(delay, 0) } else { Fault::Deliver }
+            });
+            sleep(600).await;
+
+            if is_renamed {
+                schedule.replace_jobs(JobSet::new().job(once("b").replaces("a"), log.work())).unwrap();
+            } else {
+                schedule.replace_jobs(JobSet::new()).unwrap();
+            }
+            sleep(delay + 5_000).await;
+            locks.faults.set(|_| Fault::Deliver);
+            sleep(15_000).await;
+            if !is_renamed {
+                schedule.replace_jobs(JobSet::new().job(once("a"), log.work())).unwrap();
+            }
+            sleep(10_000).await;
+
+            assert_eq!(scheduled_minutes(log), [1]);
+        }
+    }
+}
