@@ -42,6 +42,26 @@ fn clock_step_forward_follows_catch_up() {
 }
 
 #[test]
+fn run_under_the_own_fencing_token_starts_unless_it_is_foreign() {
+    for (is_foreign, delivery, expected_starts, interrupted) in [
+        (false, Delivery::AtMostOnce, &["10:00", "11:00"][..], 0),
+        (false, Delivery::AtLeastOnce, &["10:00", "11:00"], 0),
+        (true, Delivery::AtMostOnce, &["11:00"], 1),
+        (true, Delivery::AtLeastOnce, &["10:00 (2)", "11:00"], 0),
+    ] {
+        let mut job = Job::new(cron("0 * * * *", "UTC"), Policy { delivery, ..policy() }, "2026-05-01T09:30:00Z");
+        job.pass("2026-05-01T10:00:00Z");
+        assert_eq!(job.started(), ["10:00"]);
+
+        job.replace_term(is_foreign);
+        job.pass("2026-05-01T11:10:00Z");
+
+        assert_eq!(job.started(), expected_starts, "{is_foreign}, {delivery:?}");
+        assert_eq!(job.ended(RunOutcome::Interrupted), interrupted, "{is_foreign}, {delivery:?}");
+    }
+}
+
+#[test]
 fn new_timetable_applies_from_now_on() {
     let policy = Policy { delivery: Delivery::AtLeastOnce, ..policy() };
     let mut job = Job::new(cron("0 * * * *", "UTC"), policy, "2026-05-01T09:30:00Z");

@@ -85,6 +85,17 @@ impl Job {
         self.drive();
     }
 
+    /// The same leader gives the job a new [`JobTerm`], which knows nothing of the runs that the record shows.
+    pub(super) fn replace_term(&mut self, expects_foreign_runs: bool) {
+        self.running.clear();
+        let planner = Planner { timetable: self.timetable.clone(), policy: self.policy, token: self.fencing_token };
+        self.term = JobTerm::new(planner);
+        if expects_foreign_runs {
+            self.term.expect_foreign_runs();
+        }
+        self.drive();
+    }
+
     /// No process leads from now until `until`. Then a new leader takes over.
     pub(super) fn outage(&mut self, until: &str) {
         self.now = utc(until);
