@@ -39,7 +39,7 @@ async fn each_final_failure_is_reported_once_even_if_responses_are_lost() {
     let reports = Reports::default();
     let mut writes = 0;
     locks.faults.set(move |call| {
-        if !is_update(call) || !key_of(call).contains("#job#") {
+        if !writes_job(call) {
             return Fault::Deliver;
         }
         writes += 1;
@@ -133,10 +133,7 @@ async fn interruption_is_reported_once_whichever_leader_records_it() {
         sleep(70_000).await;
         let _second = start_schedule(reports.schedule_on(&two, "web-2").job(nightly("j"), fail_when_cancelled));
 
-        one.faults.set(move |call| {
-            let writes_job = is_update(call) && key_of(call).contains("#job#");
-            if writes_job { fault.clone() } else { Fault::LoseRequest }
-        });
+        one.faults.set(move |call| if writes_job(call) { fault.clone() } else { Fault::LoseRequest });
         sleep(60_000).await;
         one.faults.set(|_| Fault::Deliver);
         sleep(60_000).await;

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{CatchUp, Job, JobStatus, Overlap, Run, Schedule, ScheduleAdmin, ScheduleBuilder};
-use dynamo_elector::testing::{Fault, WallClock};
+use dynamo_elector::testing::{Call, Fault, WallClock};
 use dynamo_elector::{Elector, ErrorKind, LockClient, ServiceHandle, WorkResult};
 
 use crate::checks::{assert_contains, assert_in_range, case, is_update};
@@ -179,6 +179,10 @@ fn scheduled_seconds(log: &Log) -> Vec<i64> {
 /// The minute of the hour for which each logged run was scheduled.
 fn scheduled_minutes(log: &Log) -> Vec<i64> {
     scheduled_seconds(log).iter().map(|second| second / 60 % 60).collect()
+}
+
+fn writes_job(call: &Call) -> bool {
+    is_update(call) && key_of(call).contains("#job#")
 }
 
 /// Delivers the first `delivered` writes to keys that contain `key_part`, and loses all later writes to those keys.

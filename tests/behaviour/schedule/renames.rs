@@ -306,10 +306,7 @@ async fn rename_that_is_undone_before_the_record_moves_starts_nothing_beside_the
             let job = |job: Job| job.delivery(delivery).overlap(Overlap::Queue).catch_up(CATCH_UP_ALL);
             let Replica { locks, log, schedule, .. } = &Replica::start(job(derived(OLD)), |_| work_for(100_000)).await;
             sleep(70_000).await;
-            locks.faults.set(move |call| {
-                let writes_job = is_update(call) && key_of(call).contains("#job#");
-                if writes_job { fault.clone() } else { Fault::Deliver }
-            });
+            locks.faults.set(move |call| if writes_job(call) { fault.clone() } else { Fault::Deliver });
 
             schedule.replace_jobs(JobSet::new().job(job(every_minute("backup").replaces(OLD)), log.work())).unwrap();
             sleep(5_000).await;
@@ -327,10 +324,7 @@ async fn rename_that_is_undone_before_the_record_moves_starts_nothing_beside_the
 }
 
 fn throttle_job_records(locks: &TestClient) {
-    locks.faults.set(|call| {
-        let writes_job = is_update(call) && key_of(call).contains("#job#");
-        if writes_job { Fault::Throttle } else { Fault::Deliver }
-    });
+    locks.faults.set(|call| if writes_job(call) { Fault::Throttle } else { Fault::Deliver });
 }
 
 fn once(name: &str) -> Job {
@@ -393,10 +387,7 @@ async fn renamed_job_keeps_its_record_if_another_job_gets_its_name_during_one_re
         let _case = case!(gap);
         let Replica { locks, log, schedule, .. } = &Replica::start(once("a"), |_| work_for(2_000)).await;
         sleep(61_000).await;
-        locks.faults.set(|call| {
-            let writes_job = is_update(call) && key_of(call).contains("#job#");
-            if writes_job { slow(0, 800) } else { Fault::Deliver }
-        });
+        locks.faults.set(|call| if writes_job(call) { slow(0, 800) } else { Fault::Deliver });
         sleep(1_100).await;
 
         schedule.replace_jobs(JobSet::new().job(once("b").replaces("a"), log.work())).unwrap();

@@ -79,13 +79,11 @@ impl Job {
     /// A new leader takes over now. The runs of the previous leader are dropped.
     pub(super) fn lead(&mut self) {
         self.fencing_token += 1;
-        self.running.clear();
-        let planner = Planner { timetable: self.timetable.clone(), policy: self.policy, token: self.fencing_token };
-        self.term = JobTerm::new(planner);
-        self.drive();
+        let expects_foreign_runs = false;
+        self.replace_term(expects_foreign_runs);
     }
 
-    /// The same leader gives the job a new [`JobTerm`], which knows nothing of the runs that the record shows.
+    /// The current leader gives the job a new [`JobTerm`], which knows nothing of the runs that the record shows.
     pub(super) fn replace_term(&mut self, expects_foreign_runs: bool) {
         self.running.clear();
         let planner = Planner { timetable: self.timetable.clone(), policy: self.policy, token: self.fencing_token };
