@@ -88,6 +88,31 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
     assert.match(warning, /k is lost: .*sidecar has ended: SIGKILL/);
   });
 
+  test("gets Lost if the table stalls and the work has passed stopping on", async (context) => {
+    const script = `import { once } from "node:events"; import net from "node:net";
+      const silent = net.createServer().listen(0, "127.0.0.1");
+      await once(silent, "listening");
+      const work = async ({ stopping: signal }) => {
+        const fetched = fetch("http://127.0.0.1:" + silent.address().port, { signal });
+        const nested = elector.withLock("k", { waitMs: Infinity, signal }, () => {});
+        console.log("held");
+        const [nestedOutcome] = await Promise.allSettled([nested, fetched]);
+        console.log(nestedOutcome.reason.name);
+        await fetched;
+      };
+      await elector.withLock("k", {}, work).catch((error) => console.log(error.name));`;
+    const { env, next } = await hold(context, script);
+
+    // The embedded engine needs this file lock for each write. `cat` holds it until its input ends.
+    const stall = spawn("flock", [`${env.DYNAMO_ELECTOR_EMBEDDED}-wal`, "cat"]);
+    context.after(() => stall.stdin.end());
+    const nestedError = await next();
+    stall.stdin.end();
+
+    assert.equal(await next(), "Lost");
+    assert.equal(nestedError, "Lost");
+  });
+
   test("is replaced by the first request of a new process after a crash, also with a long lease", async (context) => {
     const variables = { DYNAMO_ELECTOR_TIMING: "default", DYNAMO_ELECTOR_LEASE: "15s" };
     const { holder, sidecar, env, other } = await hold(context, `await elector.withLock("k", {}, block);`, variables);

@@ -230,6 +230,23 @@ LOSING = [
         "0 acquire, 6.4 told to stop, 6.4 release, 6.4 Lost",
         renew={0: SILENCE},
     ),
+    *(
+        Case(
+            f"{call} whose work passes on the stop for {outage} is lost, because the work has begun",
+            "step, await stopping, abort",
+            "0 acquire, 0 step, <7 stopping, <7 release, <7 Lost",
+            call=call,
+            renew=renew,
+            differs={"threads": None, "asyncio": None},
+            why="Only Node's signals have a reason that the work can throw.",
+        )
+        for call in ["lock", "term"]
+        for outage, renew in [
+            ("a silent sidecar", {0: SILENCE}),
+            ("a sidecar that hangs up", {0: HANG_UP}),
+            ("a stalled table", {0: promise(6), 3: promise(1.4)}),
+        ]
+    ),
     Case(
         "work that has not seen the request to stop is complete",
         "idle 7, step",
