@@ -17,8 +17,10 @@ def run(file):
 
 
 class Node(unittest.TestCase):
-    def test_hangs_and_mistakes(self):
-        self.assertEqual(list(ThreadPoolExecutor().map(run, ["hangs.test.mjs", "mistakes.test.mjs"])), [0, 0])
+    def test_each_file_passes(self):
+        files = ["blocked_loop.test.mjs", "hangs.test.mjs", "mistakes.test.mjs"]
+        statuses = dict(zip(files, ThreadPoolExecutor().map(run, files), strict=True))
+        self.assertEqual(statuses, dict.fromkeys(files, 0))
 
 
 if __name__ == "__main__":

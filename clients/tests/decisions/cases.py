@@ -21,6 +21,7 @@ The expected decisions are, in their order, each with its time if that matters:
     acquire, renew, release, release failed    requests. `renew` is compared only in cases that expect one
     kept earlier grant                         the client asks again while the connection of its last grant is open. An
                                                auto-started sidecar would renew that lock, so no case expects this
+    leaked connection                          Node has left a connection open at the end. No case expects this
     step, stopping, lost                       the work has reached `step`, or the end of `await`
     told to stop                               `sleep` has returned false
     cancelled                                  asyncio has cancelled the work

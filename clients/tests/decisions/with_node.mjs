@@ -23,6 +23,8 @@ class World {
   io = new Set();
   /** For each name, the connection of its latest request for the lease. */
   acquireConnections = new Map();
+  /** Each connection that the client has sent a request on and has not closed, with the name in that request. */
+  openConnections = new Map();
 
   constructor(testCase) {
     this.case = testCase;
@@ -101,17 +103,18 @@ class Stream extends EventEmitter {
 
 /** As with a real socket, sending the request, reading the answer and reading its end take a turn of the loop each. */
 class Connection extends Stream {
-  isOpen = true;
   #cancel = () => {};
 
   write(request) {
-    this.#later(0, () => this.#serve(request));
+    const [name] = request.match(/k\d+/);
+    world.openConnections.set(this, name);
+    this.#later(0, () => this.#serve(name, request));
   }
 
   end() {}
 
   destroy(error) {
-    this.isOpen = false;
+    world.openConnections.delete(this);
     this.#cancel();
     if (error) this.emit("error", error);
   }
@@ -120,13 +123,12 @@ class Connection extends Stream {
     this.#cancel = world.schedule(world.io, ms, action);
   }
 
-  #serve(request) {
-    const [name] = request.match(/k\d+/);
+  #serve(name, request) {
     let kind = "acquire";
     if (request.includes("/renew")) kind = "renew";
     if (request.startsWith("DELETE")) kind = "release";
     if (kind === "acquire") {
-      if (world.acquireConnections.get(name)?.isOpen) world.note(name, "kept earlier grant");
+      if (world.openConnections.has(world.acquireConnections.get(name))) world.note(name, "kept earlier grant");
       world.acquireConnections.set(name, this);
     }
     world.note(name, request.includes("failed=true") ? "release failed" : kind);
@@ -208,6 +210,7 @@ for (const testCase of await json(process.stdin)) {
   world = new World(testCase);
   for (const name of world.names) void call(name);
   await world.runUntilIdle();
+  for (const name of world.openConnections.values()) world.note(name, "leaked connection");
   decisions.push(world.decisions);
 }
 console.log(JSON.stringify(decisions));
