@@ -394,6 +394,18 @@ ENDING = [
         call="term",
         renew={0: promise(stop=True)},
     ),
+    *(
+        Case(
+            f"waiter without a time limit gets a {call} that is ending already",
+            "step",
+            "0 acquire, 5 step, 5 release, 5 done",
+            call=call,
+            options={"wait": 1e9},
+            acquire={0: grant(after=5)},
+            renew={0: promise(stop=True)},
+        )
+        for call in ["lock", "term"]
+    ),
     Case("failed release is no error", "step", "0 acquire, 0 step, 0 release, 5 done", release={0: SILENCE}),
 ]
 
@@ -422,6 +434,26 @@ LEADING = [
         stop_at=1,
         differs={"threads": "0 acquire, 1 done, 1.5 release", "asyncio": "0 acquire, 1 done, 1.5 release"},
         why=LEAVES_TO_KEEPER,
+    ),
+    Case(
+        "term that is ending already runs no work, and the next term does",
+        "step, sleep 60",
+        "0 acquire, 5 release, 5 acquire, 10 step, 11 told to stop, 11 release, 11 done",
+        call="lead",
+        acquire={0: grant(after=5)},
+        renew={0: promise(stop=True), 6: promise()},
+        stop_at=11,
+    ),
+    Case(
+        "term that an outage is ending already runs no work",
+        "step, sleep 60",
+        "0 acquire, 10.5 release, 10.5 acquire, 10.5 step, 11 told to stop, 11 release, 11 done",
+        call="lead",
+        acquire={0: grant(after=5), 6: grant()},
+        renew={0: promise(6, after=4.5), 6: SILENCE},
+        stop_at=11,
+        differs={"threads": None, "asyncio": None},
+        why="Only Node repeats an overdue renewal before the work, and so learns of the outage that early.",
     ),
     Case(
         "outage is reported once, and retried each second",
