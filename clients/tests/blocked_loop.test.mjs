@@ -189,4 +189,34 @@ describe("blocked event loop", { concurrency: true, timeout: 150_000 }, () => {
       assert.equal(await waiter.next(), "done");
     });
   }
+
+  test("releases a lock although the sidecar has closed the first connection for that", async (context) => {
+    const sidecar = await startSidecar(context);
+    const script = `
+      const elector = new Elector(${JSON.stringify(sidecar.address)});
+      const options = { ttlMs: 3_600_000 };
+      await elector.withLock("first", options, async () => {
+        let releasing;
+        const second = await new Promise((resolve) => {
+          releasing = elector.withLock("second", options, resolve);
+        });
+
+        // The signal fires as the release connects. Its request is sent in the next turn of the loop.
+        if (!second.lost.aborted) await once(second.lost, "abort");
+        blockUntilResumed();
+        await releasing;
+      });
+      print("done");`;
+    const holder = start(context, script);
+    assert.equal(await holder.next(), "blocked");
+
+    // When the sidecar closes this idle connection, it has closed the holder's older one.
+    await net.connect(sidecar.socketPath).toArray();
+    holder.resume();
+    assert.equal(await holder.next(), "done");
+
+    const rival = new Elector(sidecar.address);
+    assert.equal(await rival.withLock("first", { waitMs: 10_000 }, token), 2);
+    assert.equal(await rival.withLock("second", { waitMs: 10_000 }, token), 2);
+  });
 });

@@ -95,6 +95,7 @@ LEAVES_TO_KEEPER = "Python gives an unused lease back in the background, because
 RELEASES_FIRST = "`onError` may end the process, so Node releases first."
 NO_BUSY_LOOP = "Threads have no event loop that other code could keep busy."
 ASKS_IN_ENSURE = "Python's `ensure` can wait for the sidecar. In Node, only `sleep` can."
+SENDS_IMMEDIATELY = "Python sends a request as soon as it has connected, so its connections are never idle."
 MUST_NOT_AWAIT_STOP = "Node can't tell who calls `stop`, so its manual says that the work must not await it."
 
 ACQUIRING = [
@@ -407,6 +408,24 @@ ENDING = [
         for call in ["lock", "term"]
     ),
     Case("failed release is no error", "step", "0 acquire, 0 step, 0 release, 5 done", release={0: SILENCE}),
+    Case("release is not repeated for ever", "step", "0 acquire, 0 step, 0 release, <6 done", release={0: HANG_UP}),
+    Case(
+        "failed release is repeated before the call ends",
+        "step",
+        "0 acquire, 0 step, 0 release, 3 done",
+        release={0: HANG_UP | {"after": 1}, 0.5: answer(204, after=2)},
+        differs={"threads": None, "asyncio": None},
+        why=SENDS_IMMEDIATELY,
+    ),
+    Case(
+        "release is repeated after each of several long blocking steps",
+        "step",
+        "0 acquire, 0 step, 0 release, 99.5 done",
+        release={0: HANG_UP | {"after": 1}, 90: answer(204, after=2)},
+        pauses={0.5: 32, 33: 32, 65.5: 32},
+        differs={"threads": None, "asyncio": None},
+        why=SENDS_IMMEDIATELY,
+    ),
 ]
 
 LEADING = [

@@ -11,6 +11,8 @@ import vm from "node:vm";
 
 /** No case takes this long. */
 const END_OF_TIME_MS = 1_000_000;
+/** The sidecar closes a connection that has sent no request for this long. */
+const HEADER_TIMEOUT_MS = 30_000;
 
 class WorkError extends Error {
   name = "WorkError";
@@ -103,6 +105,7 @@ class Stream extends EventEmitter {
 
 /** As with a real socket, sending the request, reading the answer and reading its end take a turn of the loop each. */
 class Connection extends Stream {
+  #openedAtMs = world.nowMs;
   #cancel = () => {};
 
   write(request) {
@@ -124,6 +127,11 @@ class Connection extends Stream {
   }
 
   #serve(name, request) {
+    if (world.nowMs - this.#openedAtMs > HEADER_TIMEOUT_MS) {
+      this.destroy(new Error("write EPIPE"));
+      return;
+    }
+
     let kind = "acquire";
     if (request.includes("/renew")) kind = "renew";
     if (request.startsWith("DELETE")) kind = "release";
