@@ -3,6 +3,7 @@
 mod catch_up;
 mod drains;
 mod failures;
+mod hard_limit;
 mod input;
 mod kept_results;
 mod lacking_jobs;
