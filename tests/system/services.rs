@@ -111,6 +111,20 @@ fn stuck_process_aborts_at_drain_timeout() {
     }
 }
 
+/// A schedule drops its runs at the hard limit, but threads and tasks that a run has started may go on. So the drop must
+/// not hide from the elector that the work has not stopped.
+#[test]
+fn process_whose_job_outlasts_the_lease_aborts() {
+    for scenario in [Scenario::JobOutlastsLease, Scenario::JobEndsAsItIsDropped] {
+        let _case = case!(scenario);
+
+        let (status, output) = Subprocess::start(scenario).wait();
+
+        assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{status}: {output}");
+        assert_contains(&output, "work did not stop by the drain deadline: aborting the process");
+    }
+}
+
 #[test]
 fn process_that_drains_in_time_is_not_aborted() {
     let output = Subprocess::start(Scenario::DrainInTime).wait_for_success();

@@ -1,8 +1,10 @@
 //! The programs that the tests of services run as child processes. Each program reports its progress on its standard
 //! output.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dynamo_elector::schedule::{Job, JobFailure, Run, Schedule};
 use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, Leadership, LockClient, Timing, WorkResult};
@@ -10,6 +12,7 @@ use dynamo_elector_rig::checks::assert_in_range;
 use dynamo_elector_rig::clock::instant;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::support::{embedded_client, http_client_builder};
 
@@ -17,6 +20,8 @@ use crate::support::{embedded_client, http_client_builder};
 pub(super) enum Scenario {
     StuckAfterShutdown,
     StuckAfterPartition,
+    JobOutlastsLease,
+    JobEndsAsItIsDropped,
     DrainInTime,
     ShutdownOnSignal,
     RunUntilSignal,
@@ -28,9 +33,11 @@ pub(super) enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 12] = [
         Self::StuckAfterShutdown,
         Self::StuckAfterPartition,
+        Self::JobOutlastsLease,
+        Self::JobEndsAsItIsDropped,
         Self::DrainInTime,
         Self::ShutdownOnSignal,
         Self::RunUntilSignal,
@@ -51,6 +58,8 @@ impl Scenario {
         match self {
             Self::StuckAfterShutdown => block_thread_in_drain(TermEnd::Shutdown, Duration::from_secs(60)).await,
             Self::StuckAfterPartition => block_thread_in_drain(TermEnd::Partition, Duration::from_secs(60)).await,
+            Self::JobOutlastsLease => job_outlasts_lease().await,
+            Self::JobEndsAsItIsDropped => job_ends_as_it_is_dropped().await,
             Self::DrainInTime => block_thread_in_drain(TermEnd::Shutdown, Duration::from_millis(300)).await,
             Self::ShutdownOnSignal => shut_down_on_signal().await,
             Self::RunUntilSignal => run_until_signal().await,
@@ -72,15 +81,19 @@ enum TermEnd {
     Partition,
 }
 
-/// Runs a leader that ends its own term by `end`, and blocks its thread for `time` after the cancellation token fires.
-/// The drain timeout is 1 s.
-async fn block_thread_in_drain(end: TermEnd, time: Duration) {
+/// An elector that aborts the process after a drain timeout of 1 s, and the faults of its requests.
+async fn aborting_elector() -> (Elector, Faults) {
     let engine = Embedded::in_memory().unwrap();
     let faults = Faults::none();
     let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
     let locks = builder.create_table().timing(Timing::aggressive()).build().await.unwrap();
     let builder = Elector::builder(&locks, "e").drain_timeout(Duration::from_secs(1)).abort_on_drain_timeout(true);
-    let elector = builder.build().unwrap();
+    (builder.build().unwrap(), faults)
+}
+
+/// Runs a leader that ends its own term by `end`, and blocks its thread for `time` after the cancellation token fires.
+async fn block_thread_in_drain(end: TermEnd, time: Duration) {
+    let (elector, faults) = aborting_elector().await;
 
     let elector_of_work = elector.clone();
     let run = elector.run(async move |leadership| {
@@ -99,6 +112,70 @@ async fn block_thread_in_drain(end: TermEnd, time: Duration) {
         Ok(())
     });
     run.await.unwrap();
+    println!("stopped by itself");
+}
+
+/// Runs a job that cuts its leader off, and never ends.
+async fn job_outlasts_lease() {
+    let (elector, faults) = aborting_elector().await;
+    let work = move |_| {
+        faults.set(|_| Fault::LoseRequest);
+        std::future::pending()
+    };
+    let schedule = Schedule::builder(&elector).job(each_second("endless"), work).build().unwrap();
+
+    lead_one_term(&elector, &schedule).await;
+}
+
+/// The last work of a schedule ends while the schedule drops its jobs at the hard limit. An aborted run does that by
+/// chance, on another thread. Here it is certain: the drop reports an unrecorded failure, and `on_failure` then ends
+/// the background work of another job.
+async fn job_ends_as_it_is_dropped() {
+    let (elector, faults) = aborting_elector().await;
+    let background_work = Arc::new(Mutex::new(Vec::new()));
+    let has_background_work = CancellationToken::new();
+
+    let linger = {
+        let background_work = Arc::clone(&background_work);
+        let has_background_work = has_background_work.clone();
+        move |run: Run| {
+            background_work.lock().unwrap().push(run.linger());
+            has_background_work.cancel();
+            std::future::ready(Ok(()))
+        }
+    };
+    let fail_in_partition = move |_| {
+        let has_background_work = has_background_work.clone();
+        let faults = faults.clone();
+        async move {
+            has_background_work.cancelled().await;
+            faults.set(|_| Fault::LoseRequest);
+            Err("a failure that can't be recorded".into())
+        }
+    };
+    let end_background_work = move |failure: JobFailure| {
+        if failure.job == "fails" && failure.attempts > 0 {
+            background_work.lock().unwrap().clear();
+        }
+    };
+    let schedule = Schedule::builder(&elector)
+        .job(each_second("lingers"), linger)
+        .job(each_second("fails"), fail_in_partition)
+        .on_failure(end_background_work);
+
+    lead_one_term(&elector, &schedule.build().unwrap()).await;
+}
+
+fn each_second(name: &str) -> Job {
+    Job::every(name, Duration::from_secs(1)).at_most_once()
+}
+
+async fn lead_one_term(elector: &Elector, schedule: &Schedule) {
+    let leadership = elector.campaign().await.unwrap();
+    println!("leading");
+
+    schedule.lead(leadership.view()).await;
+    leadership.resign().await;
     println!("stopped by itself");
 }
 
