@@ -1,4 +1,5 @@
-//! `run` stops when its terminal is closed, because no user would see that it leads. Other SIGHUPs do not stop `run`.
+//! `run` and `cron` stop when their terminal is closed, because no user would see that they lead. Other SIGHUPs do not
+//! stop them.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -47,8 +48,19 @@ struct Session {
 }
 
 impl Session {
-    fn start(place: Place, Setup { shell, wrapper, options, job }: Setup) -> Self {
-        let run = format!("\"$PROGRAM\" --embedded locks.db run e {options} -- sh job");
+    fn start(place: Place, setup: Setup) -> Self {
+        Self::start_subcommand(place, setup, &format!("run e {} -- sh job", setup.options))
+    }
+
+    /// Starts `cron` in place of `run`, and waits until the job of its crontab runs.
+    fn start_cron(setup: Setup) -> Self {
+        let place = Place::new();
+        place.write("crontab", "* * * * * * *  sh job\n");
+        Self::start_subcommand(place, setup, &format!("cron --name e --drain 1s {} crontab", setup.options))
+    }
+
+    fn start_subcommand(place: Place, Setup { shell, wrapper, job, .. }: Setup, subcommand: &str) -> Self {
+        let run = format!("\"$PROGRAM\" --embedded locks.db {subcommand}");
         place.write("start", &format!("echo $$ > pid; exec env --default-signal=HUP {wrapper} {run}"));
         place.write("job", job);
 
@@ -185,4 +197,29 @@ fn run_under_nohup_outlives_its_terminal() {
         session.close_terminal();
         session.assert_keeps_working();
     }
+}
+
+#[test]
+fn cron_under_nohup_outlives_its_terminal_and_still_reloads() {
+    // The passive shell sends no signal, as after a logout.
+    for (shell, options) in [(INTERACTIVE_SHELL, ""), (INTERACTIVE_SHELL, "--portable-guard"), (PASSIVE_SHELL, "")] {
+        let _case = case!(shell, options);
+        let mut session = Session::start_cron(Setup { shell, wrapper: "nohup", options, job: DIES_OF_SIGHUP });
+
+        session.close_terminal();
+        session.assert_keeps_working();
+
+        session.place.write("crontab", "* * * * * * *  sh job\n* * * * * * *  echo >> reloads\n");
+        session.reload();
+        session.assert_keeps_working();
+    }
+}
+
+#[test]
+fn cron_without_nohup_ends_with_its_terminal() {
+    let mut session = Session::start_cron(Setup::new(INTERACTIVE_SHELL, DIES_OF_SIGHUP));
+
+    session.close_terminal();
+
+    session.assert_ends();
 }
