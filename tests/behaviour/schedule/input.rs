@@ -1,5 +1,7 @@
 //! How a schedule treats its input: cron expressions written for other schedulers, too many jobs, and long errors.
 
+use dynamo_elector::Leadership;
+
 use super::*;
 use crate::checks::assert_error;
 use crate::support::Lines;
@@ -177,4 +179,63 @@ async fn second_schedule_of_an_elector_is_told_to_use_one_schedule() {
     let _first = schedule("first").start().unwrap();
 
     assert_error(schedule("second").run().await, ErrorKind::Busy, "give all its jobs to one schedule");
+}
+
+/// Under `join!` with a server, the program never sees the error of the second call.
+#[tokio::test(start_paused = true)]
+async fn second_use_of_an_elector_is_logged_once() {
+    #[derive(Debug, Clone, Copy)]
+    enum Use {
+        Run,
+        RunUntil,
+        RunInBackground,
+        Start,
+        Schedule,
+    }
+    struct Idle;
+    impl dynamo_elector::Service for Idle {
+        async fn on_elected(&mut self, _: Leadership) -> WorkResult {
+            Ok(())
+        }
+    }
+
+    async fn idle(leadership: Leadership) -> WorkResult {
+        leadership.cancelled().await;
+        Ok(())
+    }
+
+    async fn use_elector(elector: &Elector, how: Use) -> Result<(), dynamo_elector::Error> {
+        match how {
+            Use::Run => elector.run(idle).await,
+            Use::RunUntil => elector.run_until(std::future::pending::<()>(), idle).await.map(drop),
+            Use::RunInBackground => elector.run_in_background(idle)?.join().await,
+            Use::Start => elector.start(Idle)?.join().await,
+            Use::Schedule => Schedule::builder(elector).build()?.run().await,
+        }
+    }
+
+    let uses = [Use::Run, Use::RunUntil, Use::RunInBackground, Use::Start, Use::Schedule];
+    for first in uses {
+        for second in uses {
+            let _case = case!(first, second);
+            let (lines, _guard) = Lines::record();
+            let locks = scheduler().await;
+            let elector = new_elector(&locks);
+            let warnings = || lines.text().lines().filter(|line| line.contains("WARN")).count();
+
+            let use_twice_more = async {
+                sleep(1_000).await;
+                assert_eq!(warnings(), 0, "{}", lines.text());
+                for _ in 0..2 {
+                    assert_eq!(kind(use_elector(&elector, second).await), ErrorKind::Busy);
+                }
+                elector.shutdown().await;
+            };
+            let (first_result, ()) = tokio::join!(use_elector(&elector, first), use_twice_more);
+
+            first_result.unwrap();
+            assert_eq!(warnings(), 1, "{}", lines.text());
+            assert_contains(lines.text(), "this elector already campaigns or leads");
+        }
+    }
 }
