@@ -242,7 +242,7 @@ pub struct LocalStatus {
     /// The shards whose work has failed, and has neither succeeded nor run for a minute since, and those that have
     /// exceeded the [stall timeout](super::ShardsBuilder::stall_timeout).
     pub failing: Vec<String>,
-    /// Why the map or a slot can't be used, or why access to checkpoints is denied. `None` once the problem is
-    /// resolved.
+    /// Why the map or a slot can't be used, why access to checkpoints is denied, or why [`run`](super::Shards::run) has
+    /// failed. `None` once the problem is resolved.
     pub last_error: Option<Error>,
 }

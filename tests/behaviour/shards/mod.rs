@@ -4,6 +4,7 @@ mod checkpoints;
 mod input;
 mod old_handles;
 mod operators;
+mod stopped_members;
 mod trouble;
 mod work;
 
