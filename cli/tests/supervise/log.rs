@@ -1,10 +1,11 @@
 //! The log names command-line options instead of the library's API. With `--log-format json`, every line is JSON.
 
 use std::process::Command;
+use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, exit, finish, wait_until};
-use rustix::process::Signal;
+use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, exit, finish, outlive, wait_until};
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
 use crate::support::{output, with_script};
@@ -127,19 +128,40 @@ fn log_of_a_frozen_supervisor_says_when_its_command_was_killed() {
     assert_lacks(output(&place), "had not stopped");
 }
 
+/// The log need not have the end of the command, because a slow `run` notices that end only after the hard limit. The
+/// second script suspends `run` to be that slow.
 #[test]
-fn log_of_a_loss_has_its_cause_and_the_end_of_the_command() {
-    let remote = Remote::start();
-    let place = &remote.place;
-    let _run = place.logged(remote.command(&["run", "e", "--", "sh", "-c", "echo >> began; exec sleep 600"]));
+fn loss_ends_the_command_and_the_log_has_its_cause() {
+    let obeys = "echo $$ > began; exec sleep 600";
+    let suspends_run = "trap 'kill -STOP $(cat run); exit' TERM; echo $$ > began; while :; do sleep 0.05; done";
+
+    for script in [obeys, suspends_run] {
+        let _case = case!(script);
+        let remote = Remote::start();
+        let place = &remote.place;
+        let run = place.logged(remote.command(&["run", "e", "--", "sh", "-c", script]));
+        place.write("run", &run.pid().to_string());
+        let command = Pid::from_raw(place.wait_for_line("began", "").parse().unwrap()).unwrap();
+
+        outlive(&[command], || remote.rule(|_| Fate::RequestLost));
+        std::thread::sleep(Duration::from_secs(1));
+        run.signal(Signal::CONT);
+
+        assert_contains(place.wait_for_line("output", "the lead is lost"), "last error: ");
+    }
+}
+
+#[test]
+fn log_of_a_loss_has_the_end_of_the_command_if_the_hard_limit_is_far() {
+    let place = Place::new();
+    place.write("work", "echo >> began; exec sleep 600");
+    let _run = place.logged(place.command("--lease 20s run e -- sh work"));
     place.wait_for_line("began", "");
 
-    remote.rule(|_| Fate::RequestLost);
+    place.run("unlock e --yes").ok();
 
-    assert_contains(place.wait_for_line("output", "the lead is lost"), "last error: ");
-    // On a busy host, `run` may be so slow to stop the command that its watchdog (the guard process) kills it first.
-    let is_end = |line: &String| line.contains("the command has stopped") || line.contains("the guard killed");
-    wait_until("the end of the command", || place.lines("output").iter().any(is_end));
+    place.wait_for_line("output", "the lead is lost");
+    place.wait_for_line("output", "the command has stopped");
 }
 
 #[test]
