@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import copy
+import enum
 import itertools
 import logging
 import math
@@ -17,7 +18,9 @@ import time
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import timedelta
+from datetime import datetime, timedelta
+from decimal import Decimal
+from fractions import Fraction
 
 from fleet import ROOT, Fleet, metric, relay, wait_for
 
@@ -173,6 +176,44 @@ class Arguments(WithSidecar):
         for name, text in [(7, "7"), (b"k", "k"), (uuid.UUID(int=1), str(uuid.UUID(int=1))), ("k at 0x1", "k at 0x1")]:
             with self.elector.lock(name) as lock:
                 self.assertEqual(lock.name, text)
+
+    def test_name_whose_equal_has_another_text_gets_one_warning_and_keeps_its_text(self):
+        class Masked(str):
+            def __str__(self):
+                return "masked"
+
+        noon = datetime.fromisoformat("2030-01-01 12:00:00+02:00")
+        for name, text in [
+            (enum.Enum("Job", {"PAYOUT": "payout"}, type=str).PAYOUT, "Job.PAYOUT"),
+            (enum.Enum("Tenant", {"FIRST": 1}, type=int).FIRST, "Tenant.FIRST"),
+            (enum.Flag("Access", {"READ": 1}, type=int).READ, "Access.READ"),
+            (Masked("payout"), "masked"),
+            (True, "True"),
+            (7.0, "7.0"),
+            (Decimal("1.50"), "1.50"),
+            (Fraction(1, 2), "1/2"),
+            (noon, "2030-01-01 12:00:00+02:00"),
+            (noon.timetz(), "12:00:00+02:00"),
+            (bytearray(b"k"), "bytearray(b'k')"),
+        ]:
+            with self.subTest(text):
+                with self.assertLogs("dynamo_elector", "WARNING") as logs:
+                    self.elector.lock(name).release()
+                    with self.elector.lock(name) as lock:
+                        self.assertEqual(lock.name, text)
+
+                self.assertEqual(len(logs.output), 1, logs.output)
+                self.assertIn(f"names the lease {text!r}", logs.output[0])
+
+    def test_name_with_the_plain_text_of_its_value_gets_no_warning(self):
+        members = [
+            enum.StrEnum("Job", {"PAYOUT": "payout"}).PAYOUT,
+            enum.IntEnum("Tenant", {"FIRST": 1}).FIRST,
+            enum.Enum("Color", {"RED": "red"}).RED,  # It equals only itself.
+        ]
+        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), datetime(2030, 1, 1), *members]:
+            with self.subTest(name), self.assertNoLogs("dynamo_elector"):
+                self.elector.lock(name).release()
 
     def test_decorator_is_refused_and_holds_nothing(self):
         decorator = self.elector.lock("k")
