@@ -25,7 +25,7 @@ from fractions import Fraction
 from fleet import ROOT, Fleet, metric, relay, wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python"))
-from dynamo_elector import Busy, Elector, ElectorError, Lost, Unavailable  # noqa: E402
+from dynamo_elector import AsyncElector, Busy, Elector, ElectorError, Lost, Unavailable  # noqa: E402
 
 
 class WithSidecar(unittest.TestCase):
@@ -161,6 +161,23 @@ class Arguments(WithSidecar):
             self.assertRaisesRegex(Lost, "certain for only", lock.ensure, long)
             self.assertEqual((lock.sleep(short), lock.stopping.wait(short)), (True, False))
         self.elector.lead("e", lambda term: term.stopping.wait(), ttl=long).stop(long)
+
+    def test_negative_sleep_does_not_trip_the_watchdog(self):
+        def sleep_on_thread(name, duration):
+            with self.elector.lock(name, watchdog=600) as lock:
+                self.assertTrue(lock.sleep(duration))
+                lock._holding.check_watchdog()  # as the keeper does before its next renewal
+
+        async def sleep_in_task(name, duration):
+            async with AsyncElector(self.address).lock(name, watchdog=600) as lock:
+                self.assertTrue(await lock.sleep(duration))
+                lock._holding.check_watchdog()
+
+        for number, duration in enumerate([-1200, timedelta(hours=-1), -math.inf]):
+            with self.subTest("threads", duration=duration):
+                sleep_on_thread(f"thread{number}", duration)
+            with self.subTest("asyncio", duration=duration):
+                asyncio.run(sleep_in_task(f"task{number}", duration))
 
     def test_wrong_arguments_are_refused_before_any_request(self):
         nowhere = Elector("unix:/nowhere/elector.sock")
