@@ -1,10 +1,12 @@
 """The Python client in programs that fork. Each test forces its race, and runs real processes."""
 
+import os
+import signal
 import subprocess
 import sys
 import unittest
 
-from fleet import Fleet, wait_for
+from fleet import ROOT, Fleet, wait_for
 
 
 class WithFleet(unittest.TestCase):
@@ -75,6 +77,114 @@ time.sleep(600)
         worker = int(wait_for("the lock of the worker", self.output))
 
         self.assertEqual(len(self.fleet.own_sidecars(of=worker)), 1)
+
+
+class ForkInStartOfSidecar(WithFleet):
+    def lead_and_fork(self, way, after, first_call=1):
+        self.start(ROOT / "clients/tests/forks_in_start.py", way, after, str(first_call))
+        wait_for("the first term", self.output)
+
+    def assert_killed_sidecar_is_replaced(self):
+        [killed] = self.fleet.own_sidecars()
+        os.kill(killed, signal.SIGKILL)
+        wait_for("the next sidecar", lambda: set(self.fleet.own_sidecars()) - {killed})
+
+    def test_pool_that_inherits_the_channel_does_not_hide_the_death(self):
+        self.lead_and_fork("pool", after="socket.socketpair")
+        self.assert_killed_sidecar_is_replaced()
+
+    def test_pool_that_forks_inside_popen_does_not_stop_the_leader(self):
+        self.lead_and_fork("pool", after="os.pipe")
+        self.assert_killed_sidecar_is_replaced()
+
+    def test_pool_that_forks_in_a_restart_does_not_hide_the_next_death(self):
+        self.lead_and_fork("pool", after="os.pipe", first_call=2)
+        self.assert_killed_sidecar_is_replaced()
+        self.assert_killed_sidecar_is_replaced()
+
+    def test_pool_that_inherits_the_channel_does_not_hide_a_wrong_setting(self):
+        self.fleet.variables["DYNAMO_ELECTOR_TIMING"] = "slow"
+        self.start(ROOT / "clients/tests/forks_in_start.py", "pool", "socket.socketpair", "1")
+        wait_for("the cause", lambda: "invalid value 'slow'" in self.log())
+
+    def test_fork_from_a_signal_handler_does_not_stop_the_leader(self):
+        self.lead_and_fork("signal", after="os.pipe")
+        self.assert_killed_sidecar_is_replaced()
+
+    def test_fork_from_another_greenlet_does_not_hide_the_death(self):
+        self.lead_and_fork("gevent", after="subprocess.Popen")
+        self.assert_killed_sidecar_is_replaced()
+
+    def test_fork_from_inside_the_start_does_not_stop_the_leader(self):
+        self.lead_and_fork("inside", after="os.pipe")
+
+    def test_fork_without_hooks_does_not_stop_the_leader(self):
+        self.lead_and_fork("without-hooks", after="os.pipe")
+
+    def test_fork_does_not_swallow_a_timeout_or_kill_of_gevent(self):
+        script = """
+from gevent import monkey; monkey.patch_all()
+import gevent, gevent.event, os, subprocess
+from dynamo_elector import Elector
+
+is_starting = gevent.event.Event()
+def hold_start(*_, **__):
+    is_starting.set()
+    gevent.sleep(600)
+subprocess.Popen = hold_start
+
+def fork_with_pending(interrupt):
+    try:
+        interrupt()  # It strikes when this greenlet next waits.
+        if not os.fork():
+            os._exit(0)
+        gevent.sleep(10)
+        print("swallowed", flush=True)
+    except (gevent.Timeout, gevent.GreenletExit) as error:
+        print(type(error).__name__, flush=True)
+
+Elector().lead("e", print)
+is_starting.wait()
+gevent.spawn(fork_with_pending, lambda: gevent.Timeout(0.001).start()).join()
+gevent.spawn(fork_with_pending, lambda: gevent.getcurrent().kill(block=False)).join()
+os._exit(0)
+"""
+        self.assertEqual(self.output_of("-c", script), "Timeout\nGreenletExit\n")
+
+
+class StartWithoutDescriptors(WithFleet):
+    """`wait` raises a wrong setting, which ends the manual's leader.py. A lack of descriptors must not count as one."""
+
+    SCRIPT = """
+import contextlib, os, resource, sys
+from dynamo_elector import Elector
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+files = []
+with contextlib.suppress(OSError):
+    while True:
+        files.append(os.dup(1))
+for _ in range(int(sys.argv[1])):
+    os.close(files.pop())
+
+leader = Elector().lead("e", lambda term: term.stopping.wait())
+while not leader.error:
+    leader.wait(0.01)
+leader.wait(0)
+print("Too many open files" in str(leader.error))
+
+for file in files:
+    os.close(file)
+while not leader.is_leader:
+    leader.wait(0.01)
+print("leads")
+"""
+
+    def test_leader_outlasts_a_lack_of_descriptors_for_the_channel(self):
+        self.assertEqual(self.output_of("-c", self.SCRIPT, "0"), "True\nleads\n")
+
+    def test_leader_outlasts_a_lack_of_descriptors_for_popen(self):
+        self.assertEqual(self.output_of("-c", self.SCRIPT, "2"), "True\nleads\n")
 
 
 if __name__ == "__main__":
