@@ -2,11 +2,12 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import unittest
 
-from fleet import ROOT, Fleet, wait_for
+from fleet import ROOT, Fleet, is_listening, wait_for
 
 
 class WithFleet(unittest.TestCase):
@@ -185,6 +186,65 @@ print("leads")
 
     def test_leader_outlasts_a_lack_of_descriptors_for_popen(self):
         self.assertEqual(self.output_of("-c", self.SCRIPT, "2"), "True\nleads\n")
+
+
+class ForkInImport(WithFleet):
+    """A module is unusable in a child that was forked while another thread imported it."""
+
+    SCRIPT = """
+import os, queue, signal, sys, threading
+from dynamo_elector import Elector
+
+fork_requests = queue.Queue()
+
+def hold_background_import(event, arguments):
+    if event == "exec" and threading.get_ident() != threading.main_thread().ident:
+        has_forked = threading.Event()
+        fork_requests.put((arguments[0].co_filename, has_forked))
+        has_forked.wait()
+
+def lock_in_worker():
+    if worker := os.fork():
+        return os.waitstatus_to_exitcode(os.waitpid(worker, 0)[1])
+    signal.alarm(20)
+    try:
+        elector.lock("k").release()
+        os._exit(0)
+    except Exception as error:
+        print(repr(error), flush=True)
+        os._exit(1)
+
+elector = ELECTOR
+sys.addaudithook(hold_background_import)
+leader = elector.lead("e", lambda term: term.stopping.wait())
+while not leader.is_leader and not leader.error:
+    try:
+        module, has_forked = fork_requests.get(timeout=0.01)
+    except queue.Empty:
+        continue
+    print("status", lock_in_worker(), "in the import of", module, flush=True)
+    has_forked.set()
+print("leads" if leader.error is None else leader.error)
+"""
+
+    def output_with(self, elector):
+        return self.output_of("-c", self.SCRIPT.replace("ELECTOR", elector))
+
+    def test_no_thread_imports_for_a_shared_sidecar_on_tcp(self):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            host, port = free.getsockname()
+        token = self.fleet.replica("a") / "token"
+        token.write_text("secret")
+        options = ["--for-clients", "*", "--listen", f"{host}:{port}", "--api-token-file", token]
+        self.fleet.start("b", "dynamo-elector", "serve", *options)
+        wait_for("the sidecar", lambda: is_listening((host, port), socket.AF_INET))
+
+        output = self.output_with(f"Elector('{host}:{port}', token_file='token')")
+
+        self.assertEqual(output, "leads\n")
+
+    def test_no_thread_imports_for_the_auto_started_sidecar(self):
+        self.assertEqual(self.output_with("Elector()"), "leads\n")
 
 
 if __name__ == "__main__":
