@@ -19,6 +19,7 @@ class Fleet:
         subprocess.run([*self.words, "table", "create"], check=True, stdout=subprocess.DEVNULL)
 
     def start(self, owner: str, *words: object) -> None:
+        assert owner not in self.processes, f"{owner} has been started already, and `close` would miss that process"
         log = (self.place / "log").open("a")
         self.processes[owner] = subprocess.Popen([*self.words, "--owner", owner, *words], stderr=log, stdout=log)
 

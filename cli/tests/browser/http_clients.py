@@ -2,7 +2,6 @@
 import json
 import os
 import secrets
-import shutil
 import signal
 import subprocess
 import sys
@@ -12,6 +11,7 @@ import time
 from pathlib import Path
 
 from browser import Browser, free_port, request, wait_for
+from cleanup import cleanup
 
 program = Path(sys.argv[1]).resolve()
 duration = float(sys.argv[2]) if len(sys.argv) > 2 else 0
@@ -156,7 +156,7 @@ def main() -> None:
             replica.process.kill()
         if browser:
             browser.close()
-        shutil.rmtree(place, ignore_errors=True)
 
 
-main()
+with cleanup(place):
+    main()

@@ -1,5 +1,4 @@
 """The pages in a real browser: pages.py PROGRAM ACCESSIBILITY_CHECKER"""
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -8,6 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from browser import Browser, wait_for
+from cleanup import cleanup
 from fleet import TOKEN, Fleet, instruct, leads
 from proxy import Proxy
 
@@ -270,7 +270,7 @@ def check_long_token(browser: Browser, fleet: Fleet) -> None:
     token = 1798979840001
     repair = ["--fence-record", "repair", "restored", "--yes", "--above", str(token - 1)]
     subprocess.run([*fleet.words, *repair], check=False, capture_output=True)
-    url = fleet.serve("web-d", "restored", extra_options=["--fence-record"])
+    url = fleet.serve("web-e", "restored", extra_options=["--fence-record"])
 
     for path in ("/ui/", "/ui/election?name=restored"):
         tab = browser.open(url + path, "window")
@@ -342,7 +342,7 @@ def main() -> None:
         if browser:
             browser.close()
         fleet.close()
-        shutil.rmtree(place, ignore_errors=True)
 
 
-main()
+with cleanup(place):
+    main()

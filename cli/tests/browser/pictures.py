@@ -2,7 +2,6 @@
 import html
 import os
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -10,6 +9,7 @@ import time
 from pathlib import Path
 
 from browser import Browser, wait_for
+from cleanup import cleanup
 from fleet import Fleet, instruct, leads
 
 program, folder = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
@@ -148,11 +148,11 @@ def main() -> None:
         if browser:
             browser.close()
         fleet.close()
-        shutil.rmtree(place, ignore_errors=True)
     pictures = sorted(folder.glob("*.png"))
     subprocess.run(["pngquant", "--force", "--ext", ".png", "--strip", *pictures], check=True)
     for picture in pictures:
         print(f"{picture.name}: {picture.stat().st_size / 1024:.0f} KB")
 
 
-main()
+with cleanup(place):
+    main()
