@@ -2,6 +2,8 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
+#[cfg(any(feature = "schedule", feature = "shards"))]
+use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::task::coop::unconstrained;
@@ -122,6 +124,39 @@ pub(crate) async fn run(
         Ok(()) => outcome,
         Err(message) => Outcome::Failed(Failure::new(format!("it panicked while it was dropped: {message}"))),
     }
+}
+
+/// R9: polls `work`, which runs in a task of its own, and drops it when `hard_limit_in` reaches zero after `cancelled`.
+///
+/// The drop gives the work its last poll, and another process may hold the lease one guard time later. So the drop can't
+/// be left to the owner of the task, whose future the user may not be polling, as in a handler of `select!`.
+///
+/// After the drop this function never returns, so that the owner of the task still sees work that has not stopped.
+#[cfg(any(feature = "schedule", feature = "shards"))]
+pub(crate) async fn drop_at_hard_limit(
+    work: impl Future<Output = WorkResult> + Send,
+    cancelled: impl Future<Output = ()> + Send,
+    hard_limit_in: impl Fn() -> Duration + Send + Sync,
+) -> WorkResult {
+    /// One long sleep could overshoot the limit, because timers stand still while the machine is suspended.
+    const MAX_SLEEP: Duration = Duration::from_millis(50);
+
+    let hard_limit = async {
+        cancelled.await;
+        loop {
+            let time_left = hard_limit_in();
+            if time_left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(time_left.min(MAX_SLEEP)).await;
+        }
+    };
+
+    tokio::select! { biased;
+        result = work => return result,
+        () = hard_limit => {}
+    }
+    std::future::pending().await
 }
 
 /// Classifies the result that work has returned. `must_stop` is as in [`run`].

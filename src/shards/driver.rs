@@ -72,7 +72,7 @@ impl<'a> Driver<'a> {
         loop {
             let now = clock.now();
             self.handle_input(input, now);
-            // G10: returning drops `self.tasks`, which aborts any work that is still running at the hard deadline.
+            // G10: returning drops `self.tasks`, which aborts any task that is still running at the hard deadline.
             if lease.hard_limit_in().is_zero() {
                 return self.lease_exit();
             }

@@ -111,8 +111,8 @@ fn stuck_process_aborts_at_drain_timeout() {
     }
 }
 
-/// A schedule drops its runs at the hard limit, but threads and tasks that a run has started may go on. So the drop must
-/// not hide from the elector that the work has not stopped.
+/// A run is dropped at the hard limit, but threads and tasks that the run has started may go on. So the drop must not
+/// hide from the elector that the work has not stopped.
 #[test]
 fn process_whose_job_outlasts_the_lease_aborts() {
     for scenario in [Scenario::JobOutlastsLease, Scenario::JobEndsAsItIsDropped] {

@@ -1,5 +1,7 @@
 //! A run that ignores the end of its term takes no step beside the next leader, however the program leads (R9).
 
+use std::pin::pin;
+
 use dynamo_elector::{Demoted, Leadership, LeadershipView, Service};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -8,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::support::{cut, millis};
 
-/// How the program runs its schedule. In the last three ways, no elector drops the future of `lead`.
+/// How the program runs its schedule. From `AfterCampaign` on, no elector drops the future of `lead`.
 #[derive(Debug, Clone, Copy)]
 enum Way {
     Start,
@@ -17,6 +19,8 @@ enum Way {
     AfterCampaign,
     AwaitedTask,
     DetachedTask,
+    /// `lead` is a branch of `select!`, and is not polled while the handler of another branch waits.
+    BesideSlowHandler,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -75,6 +79,15 @@ impl Program {
                 };
                 elector.run(work).await.unwrap();
             }
+            Way::BesideSlowHandler => {
+                let leadership = elector.campaign().await.unwrap();
+                let mut lead = pin!(self.lead(leadership.view()));
+                tokio::select! {
+                    () = &mut lead => panic!("the run must outlast the term"),
+                    () = leadership.cancelled() => sleep(25_000).await,
+                }
+                lead.await;
+            }
         }
     }
 }
@@ -96,7 +109,13 @@ impl Service for ScheduleService {
     }
 }
 
-/// Work of many short steps, which never checks its leadership.
+/// Work that never checks its leadership. It takes steps itself, and in a task that ends when the work is dropped.
+async fn endless_job(last_step: Arc<Mutex<Option<Instant>>>) -> WorkResult {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(step_forever(Arc::clone(&last_step)));
+    step_forever(last_step).await
+}
+
 async fn step_forever(last_step: Arc<Mutex<Option<Instant>>>) -> WorkResult {
     loop {
         *last_step.lock().unwrap() = Some(Instant::now());
@@ -127,7 +146,7 @@ async fn overlap_with_rival(way: Way, end: TermEnd) -> Option<Duration> {
     let last_step = Arc::default();
     let step_of_job = Arc::clone(&last_step);
     let job = Job::once("j", at_second(1)).at_most_once();
-    let schedule = Schedule::builder(&elector).job(job, move |_| step_forever(Arc::clone(&step_of_job)));
+    let schedule = Schedule::builder(&elector).job(job, move |_| endless_job(Arc::clone(&step_of_job)));
     let lead_ended = CancellationToken::new();
     let program =
         Program { elector: elector.clone(), schedule: schedule.build().unwrap(), lead_ended: lead_ended.clone() };
@@ -160,7 +179,15 @@ async fn overlap_with_rival(way: Way, end: TermEnd) -> Option<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn run_takes_no_step_beside_the_next_leader() {
-    let ways = [Way::Start, Way::Service, Way::InsideWork, Way::AfterCampaign, Way::AwaitedTask, Way::DetachedTask];
+    let ways = [
+        Way::Start,
+        Way::Service,
+        Way::InsideWork,
+        Way::AfterCampaign,
+        Way::AwaitedTask,
+        Way::DetachedTask,
+        Way::BesideSlowHandler,
+    ];
     let mut overlaps = Vec::new();
 
     for way in ways {

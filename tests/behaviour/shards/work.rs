@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use super::{client, handing_out, idle, one_shard};
 use crate::checks::{assert_in_range, assert_unfinished};
+use crate::fixture::lock_user;
 use crate::fleet::{Fleet, until};
-use crate::support::{drop_after, kind, millis, sleep, within};
+use crate::support::{cut, drop_after, kind, millis, sleep, within};
 
 #[tokio::test(start_paused = true)]
 async fn failing_shard_restarts_with_backoff_while_other_shards_continue() {
@@ -116,6 +117,39 @@ async fn work_is_dropped_at_the_hard_deadline_of_a_lost_lease() {
     until(|| two.shards().status().running.len() == 4).await;
 
     assert_eq!(fleet.journal().last_reason, Some(EndReason::Deadline));
+}
+
+/// `run` is a branch of `select!`, and the handler of another branch waits for longer than the lease (R9).
+#[tokio::test(start_paused = true)]
+async fn work_takes_no_step_beside_the_next_owner_while_run_is_not_polled() {
+    let [locks, rival_locks] = lock_user().pair().await;
+    let member = Shards::builder(&locks, "g").count(1).build().unwrap();
+    let rival = Shards::builder(&rival_locks, "g").count(1).build().unwrap();
+    let last_step = Arc::new(Mutex::new(None));
+    let step_of_work = Arc::clone(&last_step);
+    let step_forever = move |_| {
+        let last_step = Arc::clone(&step_of_work);
+        async move {
+            loop {
+                *last_step.lock().unwrap() = Some(Instant::now());
+                sleep(50).await;
+            }
+        }
+    };
+    let mut run = Box::pin(member.run(step_forever));
+    assert_unfinished(drop_after(10_000, &mut run).await);
+
+    cut(&locks.faults);
+    let cut_at = Instant::now();
+    tokio::select! {
+        result = rival.run(idle) => panic!("the rival has stopped: {result:?}"),
+        () = until(|| !rival.status().running.is_empty()) => {}
+    }
+    let taken_over_at = Instant::now();
+    assert_unfinished(drop_after(2_000, &mut run).await);
+
+    let last_step = last_step.lock().unwrap().expect("the work must run");
+    assert_in_range("the last step", last_step, cut_at + millis(5_000)..taken_over_at);
 }
 
 #[tokio::test(start_paused = true)]

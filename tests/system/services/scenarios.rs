@@ -127,9 +127,9 @@ async fn job_outlasts_lease() {
     lead_one_term(&elector, &schedule).await;
 }
 
-/// The last work of a schedule ends while the schedule drops its jobs at the hard limit. An aborted run does that by
-/// chance, on another thread. Here it is certain: the drop reports an unrecorded failure, and `on_failure` then ends
-/// the background work of another job.
+/// The last work of a schedule ends while the schedule drops its jobs' drivers. An aborted run does that by chance, on
+/// another thread. Here it is certain: the drop reports an unrecorded failure, and `on_failure` then ends the background
+/// work of another job.
 async fn job_ends_as_it_is_dropped() {
     let (elector, faults) = aborting_elector().await;
     let background_work = Arc::new(Mutex::new(Vec::new()));
