@@ -426,6 +426,15 @@ ENDING = [
         differs={"threads": None, "asyncio": None},
         why=SENDS_IMMEDIATELY,
     ),
+    Case(
+        "release is given up although the blocking steps go on",
+        "step",
+        "0 acquire, 0 step, 0 release, <170 done",
+        release={0: HANG_UP | {"after": 1}},
+        pauses={0.5 + 32.5 * step: 32 for step in range(10)},
+        differs={"threads": None, "asyncio": None},
+        why=SENDS_IMMEDIATELY,
+    ),
 ]
 
 LEADING = [
