@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
+from unittest import mock
 
 from fleet import ROOT, Fleet, metric, relay, wait_for
 
@@ -223,13 +224,32 @@ class Arguments(WithSidecar):
                 self.assertIn(f"names the lease {text!r}", logs.output[0])
 
     def test_name_with_the_plain_text_of_its_value_gets_no_warning(self):
+        class Record:
+            def __getattr__(self, field):
+                raise KeyError(field)
+
+            def __str__(self):
+                return "customer/7"
+
+        class Ulid:
+            def __float__(self):
+                return 1.0
+
+            def __str__(self):
+                return "01ARZ3NDEKTSV4RRFFQ69G5FAV"
+
+        utc_noon = datetime.fromisoformat("2030-01-01 12:00:00+00:00")
         members = [
             enum.StrEnum("Job", {"PAYOUT": "payout"}).PAYOUT,
             enum.IntEnum("Tenant", {"FIRST": 1}).FIRST,
             enum.Enum("Color", {"RED": "red"}).RED,  # It equals only itself.
         ]
-        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), datetime(2030, 1, 1), *members]:
-            with self.subTest(name), self.assertNoLogs("dynamo_elector"):
+        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), datetime(2030, 1, 1), utc_noon, Record(), Ulid(), *members]:
+            with (
+                self.subTest(str(name)),
+                mock.patch("dynamo_elector._ambiguous_types", set()),  # An earlier warning would hide this one.
+                self.assertNoLogs("dynamo_elector"),
+            ):
                 self.elector.lock(name).release()
 
     def test_decorator_is_refused_and_holds_nothing(self):
