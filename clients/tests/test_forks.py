@@ -153,6 +153,25 @@ os._exit(0)
         self.assertEqual(self.output_of("-c", script), "Timeout\nGreenletExit\n")
 
 
+class ImportBeforeGevent(WithFleet):
+    """gunicorn with `--preload` imports the client before gevent patches, so the client's locks block all greenlets."""
+
+    def test_check_for_a_dead_sidecar_does_not_deadlock(self):
+        script = """
+from dynamo_elector import Elector
+from gevent import monkey; monkey.patch_all()
+import gevent, os, signal
+
+elector = Elector()
+elector.lock("first").release()
+greenlets = [gevent.spawn(lambda name: elector.lock(name).release(), name) for name in "abcd"]
+os.kill(os.getpid(), signal.SIGCHLD)  # While a signal is pending, gevent's `Popen.poll` switches greenlets.
+gevent.joinall(greenlets, raise_error=True)
+print("done")
+"""
+        self.assertEqual(self.output_of("-c", script), "done\n")
+
+
 class StartWithoutDescriptors(WithFleet):
     """`wait` raises a wrong setting, which ends the manual's leader.py. A lack of descriptors must not count as one."""
 
