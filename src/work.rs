@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 #[cfg(any(feature = "schedule", feature = "shards"))]
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
 use futures::FutureExt;
 use tokio::task::coop::unconstrained;
@@ -134,7 +134,7 @@ pub(crate) async fn run(
 /// After the drop this function never returns, so that the owner of the task still sees work that has not stopped.
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) async fn drop_at_hard_limit(
-    work: impl Future<Output = WorkResult> + Send,
+    mut work: Pin<Box<impl Future<Output = WorkResult> + Send>>,
     cancelled: impl Future<Output = ()> + Send,
     hard_limit_in: impl Fn() -> Duration + Send + Sync,
 ) -> WorkResult {
@@ -153,9 +153,12 @@ pub(crate) async fn drop_at_hard_limit(
     };
 
     tokio::select! { biased;
-        result = work => return result,
+        result = &mut work => return result,
         () = hard_limit => {}
     }
+
+    // A panic in the last poll or in a destructor must not turn the interruption into a failure.
+    catch_panic(|| drop(work));
     std::future::pending().await
 }
 

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::terms::PanicOnDrop;
 use super::*;
 use crate::support::{cut, millis};
 
@@ -200,4 +201,31 @@ async fn run_takes_no_step_beside_the_next_leader() {
     }
 
     assert!(overlaps.is_empty(), "{overlaps:#?}");
+}
+
+/// A failed run would be retried, although the hard limit may have cut it short after an effect.
+#[tokio::test(start_paused = true)]
+async fn run_whose_drop_panics_counts_as_interrupted() {
+    let [locks, rival_locks] = scheduler().pair().await;
+    let elector = new_elector(&locks);
+    let log = Log::default();
+    let job = Job::once("j", at_second(1)).at_most_once().retry(1, SECOND);
+    let work = log.before(|_| async {
+        let _panic_on_drop = PanicOnDrop;
+        std::future::pending().await
+    });
+    let schedule = Schedule::builder(&elector).job(job.clone(), work).build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+    let (rival_schedule, rival) = start(&rival_locks, job, &log, quick);
+
+    let shut_down_during_run = async {
+        sleep(3_000).await;
+        elector.shutdown().await;
+    };
+    within(60_000, async { tokio::join!(schedule.lead(leadership.view()), shut_down_during_run) }).await;
+    sleep(10_000).await;
+
+    assert_eq!(log.attempts(), [1]);
+    assert_eq!(past_states(&rival_schedule).await, ["interrupted"]);
+    shut_down(rival).await.unwrap();
 }

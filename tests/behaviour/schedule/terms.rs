@@ -238,7 +238,7 @@ async fn operator_finds_schedule_on_client_with_default_sort_key() {
     shut_down(service).await.unwrap();
 }
 
-struct PanicOnDrop;
+pub(super) struct PanicOnDrop;
 
 impl Drop for PanicOnDrop {
     fn drop(&mut self) {
