@@ -238,13 +238,17 @@ class Arguments(WithSidecar):
             def __str__(self):
                 return "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 
-        utc_noon = datetime.fromisoformat("2030-01-01 12:00:00+00:00")
+        class NotATime(datetime):  # as pandas has one
+            def utcoffset(self):
+                raise ValueError("not supported")
+
+        times = [datetime(2030, 1, 1), datetime.fromisoformat("2030-01-01 12:00:00+00:00"), NotATime(2030, 1, 2)]
         members = [
             enum.StrEnum("Job", {"PAYOUT": "payout"}).PAYOUT,
             enum.IntEnum("Tenant", {"FIRST": 1}).FIRST,
             enum.Enum("Color", {"RED": "red"}).RED,  # It equals only itself.
         ]
-        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), datetime(2030, 1, 1), utc_noon, Record(), Ulid(), *members]:
+        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), Record(), Ulid(), *times, *members]:
             with (
                 self.subTest(str(name)),
                 mock.patch("dynamo_elector._ambiguous_types", set()),  # An earlier warning would hide this one.
