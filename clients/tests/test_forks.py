@@ -172,6 +172,28 @@ print("done")
         self.assertEqual(self.output_of("-c", script), "done\n")
 
 
+class ForkAfterReload(WithFleet):
+    def test_child_does_not_keep_the_lock_of_the_fork_hooks(self):
+        script = """
+import dynamo_elector, importlib, os, threading
+importlib.reload(dynamo_elector)
+
+def fork():
+    if not os.fork():
+        os._exit(0)
+
+if not os.fork():
+    thread = threading.Thread(target=fork)
+    thread.start()
+    thread.join()
+    os._exit(0)
+os.wait()
+"""
+        self.output_of("-c", script)
+
+        self.assertNotIn("cannot release un-acquired lock", self.log())
+
+
 class StartWithoutDescriptors(WithFleet):
     """`wait` raises a wrong setting, which ends the manual's leader.py. A lack of descriptors must not count as one."""
 
