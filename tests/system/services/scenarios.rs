@@ -1,10 +1,11 @@
 //! The programs that the tests of services run as child processes. Each program reports its progress on its standard
 //! output.
 
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynamo_elector::schedule::{Job, JobFailure, Run, Schedule};
+use dynamo_elector::schedule::{FailureKind, Job, JobFailure, Run, Schedule};
 use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, Leadership, LockClient, Timing, WorkResult};
@@ -12,7 +13,6 @@ use dynamo_elector_rig::checks::assert_in_range;
 use dynamo_elector_rig::clock::instant;
 use dynamo_elector_rig::sdk::{ShortLived, renewing_client};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::support::{embedded_client, http_client_builder};
 
@@ -127,43 +127,32 @@ async fn job_outlasts_lease() {
     lead_one_term(&elector, &schedule).await;
 }
 
-/// The last work of a schedule ends while the schedule drops its jobs' drivers. An aborted run does that by chance, on
-/// another thread. Here it is certain: the drop reports an unrecorded failure, and `on_failure` then ends the background
-/// work of another job.
+/// The last work of a schedule ends while the schedule drops its job's driver. An aborted run does that by chance, on
+/// another thread. Here it is certain: the drop reports the unrecorded failure of the second run, and `on_failure` then
+/// ends the background work of the first.
 async fn job_ends_as_it_is_dropped() {
     let (elector, faults) = aborting_elector().await;
-    let background_work = Arc::new(Mutex::new(Vec::new()));
-    let has_background_work = CancellationToken::new();
+    let background_work = Arc::new(Mutex::new(None));
 
-    let linger = {
-        let background_work = Arc::clone(&background_work);
-        let has_background_work = has_background_work.clone();
-        move |run: Run| {
-            background_work.lock().unwrap().push(run.linger());
-            has_background_work.cancel();
-            std::future::ready(Ok(()))
+    let background_of_job = Arc::clone(&background_work);
+    let linger_then_fail = move |run: Run| {
+        let mut background_work = background_of_job.lock().unwrap();
+        if background_work.is_none() {
+            *background_work = Some(run.linger());
+            return ready(Ok(()));
         }
-    };
-    let fail_in_partition = move |_| {
-        let has_background_work = has_background_work.clone();
-        let faults = faults.clone();
-        async move {
-            has_background_work.cancelled().await;
-            faults.set(|_| Fault::LoseRequest);
-            Err("a failure that can't be recorded".into())
-        }
+        faults.set(|_| Fault::LoseRequest);
+        ready(Err("a failure that can't be recorded".into()))
     };
     let end_background_work = move |failure: JobFailure| {
-        if failure.job == "fails" && failure.attempts > 0 {
-            background_work.lock().unwrap().clear();
+        if failure.kind == FailureKind::Failed {
+            *background_work.lock().unwrap() = None;
         }
     };
-    let schedule = Schedule::builder(&elector)
-        .job(each_second("lingers"), linger)
-        .job(each_second("fails"), fail_in_partition)
-        .on_failure(end_background_work);
+    let builder = Schedule::builder(&elector).job(each_second("lingers"), linger_then_fail);
+    let schedule = builder.on_failure(end_background_work).build().unwrap();
 
-    lead_one_term(&elector, &schedule.build().unwrap()).await;
+    lead_one_term(&elector, &schedule).await;
 }
 
 fn each_second(name: &str) -> Job {
