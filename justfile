@@ -70,7 +70,7 @@ msrv:
 # Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
 semver:
     rustup run "$(.ci/toolchain)" "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector \
-      --all-features --baseline-rev 1cd9ad4b --release-type minor
+      --all-features --baseline-rev 124c7cb1 --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:

@@ -148,7 +148,7 @@ class Released(unittest.TestCase):
         """They use a flag and an output that the help does not show."""
         releases = (
             "98569609 c46856da 09ba20ff e08993ad db7533ab e46e884f 1bb7a936 e74772ea 272a4cc6 eb56db77 890a6e59 "
-            "eafc5898 1cd9ad4b"
+            "eafc5898 1cd9ad4b 124c7cb1"
         )
         for release in releases.split():
             with self.subTest(release):

@@ -24,7 +24,7 @@ use serde_json::Value;
 /// table that each release has written.
 const RELEASES: &[&str] = &[
     "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b",
+    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
 ];
 
 /// The release `first` and all later releases.

@@ -15,9 +15,9 @@ use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
 /// 272a4cc6 also stands for 33b88ef6, which has the same code.
-const RELEASES: [&str; 17] = [
+const RELEASES: [&str; 18] = [
     "9c778bd", "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b",
+    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
 ];
 
 fn fixture(name: &str) -> PathBuf {
@@ -49,7 +49,7 @@ pub(super) async fn items_of(release: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    let record_counts = [4, 7, 33, 56, 65, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69];
+    let record_counts = [4, 7, 33, 56, 65, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69];
     for (release, records) in RELEASES.into_iter().zip(record_counts) {
         let (engine, _folder) = open(release);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();

@@ -10,9 +10,9 @@ use super::data::{clients, items_of, kind_of};
 use super::write;
 use crate::support::{drop_after, within};
 
-const RELEASES: [&str; 15] = [
+const RELEASES: [&str; 16] = [
     "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f", "1bb7a936",
-    "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b",
+    "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
 ];
 
 /// A line for each group, member and shard.
@@ -176,7 +176,7 @@ fn maps(items: &[Value]) -> BTreeMap<String, Value> {
 /// In a rolling deploy, earlier releases read what this one writes.
 #[tokio::test(start_paused = true)]
 async fn maps_are_written_as_released() {
-    for (release, groups) in RELEASES.into_iter().zip([3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5]) {
+    for (release, groups) in RELEASES.into_iter().zip([3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5]) {
         let stored = items_of(release).await;
         let (engine, locks, _) = clients(stored.clone()).await;
         assert_eq!(maps(&stored).len(), groups);
