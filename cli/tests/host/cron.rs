@@ -9,7 +9,7 @@ use dynamo_elector_rig::cli::{
 use rustix::process::{Signal, geteuid, kill_process};
 
 use crate::container::{Image, Root};
-use crate::support::{has_file, pid_in};
+use crate::support::has_file;
 
 fn place_with_crontab(text: &str) -> Place {
     let place = Place::new();
@@ -92,8 +92,8 @@ fn killed_guard_ends_only_its_own_run() {
     // Each run's shell has its own parent: the guard process, which kills the run when the lease ends.
     let place = place_with_crontab("@every 1s echo $PPID >> a; sleep 100\n@every 1s echo $PPID >> b; sleep 100");
     let _cron = place.cron(&["--timing", "economy"]);
-    let guard_of_a = pid_in(&place, "a");
-    let guard_of_b = pid_in(&place, "b");
+    let guard_of_a = place.pid_in("a");
+    let guard_of_b = place.pid_in("b");
 
     outlive(&descendants(guard_of_a), || kill_process(guard_of_a, Signal::KILL).unwrap());
 

@@ -9,7 +9,6 @@ use dynamo_elector_rig::cli::{Place, Running, built_program, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::darwin::imitate;
-use crate::support::pid_in;
 
 /// A job that survives SIGHUP, like a service that reloads its settings on that signal.
 const RELOADS: &str = "trap 'echo >> reloads' HUP; while echo >> alive; do sleep 0.05; done";
@@ -70,7 +69,7 @@ impl Session {
         let terminal = Running::start(terminal);
         place.wait_for_line("alive", "");
 
-        Self { terminal: Some(terminal), run: pid_in(&place, "pid"), place }
+        Self { terminal: Some(terminal), run: place.pid_in("pid"), place }
     }
 
     fn close_terminal(&mut self) {
@@ -149,7 +148,7 @@ fn run_ends_in_both_orders_of_signal_and_close() {
             }
             Closing::SignalShellThenClose => {
                 session = start(INTERACTIVE_SHELL, DIES_OF_SIGHUP);
-                kill_process(pid_in(&session.place, "shell"), Signal::HUP).unwrap();
+                kill_process(session.place.pid_in("shell"), Signal::HUP).unwrap();
                 // Each round waits one millisecond longer, to vary the race between the signal and the close.
                 std::thread::sleep(Duration::from_millis(round as u64));
                 session.close_terminal();

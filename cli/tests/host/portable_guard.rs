@@ -7,7 +7,7 @@ use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
 use dynamo_elector_rig::cli::{Place, Running, guard_of, outlive, start_on_controlling_terminal};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{pid_in, wrap};
+use crate::support::wrap;
 
 #[test]
 fn process_that_leaves_the_group_survives_and_does_not_keep_the_lock() {
@@ -17,7 +17,7 @@ fn process_that_leaves_the_group_survives_and_does_not_keep_the_lock() {
     assert_eq!(lock.code(), 0);
     assert_eq!(place.state("k"), "released");
 
-    kill_process(pid_in(&place, "daemon"), Signal::KILL).expect("the daemon should have survived");
+    kill_process(place.pid_in("daemon"), Signal::KILL).expect("the daemon should have survived");
 }
 
 /// A container's first process is often `sleep infinity`, which never reaps the orphans that it adopts.

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use jiff::Timestamp;
-use rustix::process::Pid;
 
 /// Returns a command that runs `wrapper` with the command line of `inner` as further arguments. The command runs in the
 /// test's folder, and does not get the environment that was set on `inner`.
@@ -20,12 +19,6 @@ pub(crate) fn wrap(place: &Place, wrapper: &[&str], inner: &Command) -> Command 
 pub(crate) fn run_script(place: &Place, script: &str) {
     let status = Command::new("sh").args(["-c", script]).current_dir(place.path()).status().unwrap();
     assert!(status.success(), "`{script}` has ended with {status}");
-}
-
-/// Waits until a file has a line, and returns the process id in that line.
-#[track_caller]
-pub(crate) fn pid_in(place: &Place, file: &str) -> Pid {
-    Pid::from_raw(place.wait_for_line(file, "").parse().unwrap()).unwrap()
 }
 
 pub(crate) fn has_file(place: &Place, file: &str) -> bool {

@@ -9,8 +9,6 @@ use dynamo_elector_rig::checks::assert_contains;
 use dynamo_elector_rig::cli::{Place, Running, TIMING, children, outlive, wait_until, without_root};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::pid_in;
-
 const PROGRAM: &str = env!("CARGO_BIN_EXE_dynamo-elector");
 const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
@@ -74,7 +72,7 @@ fn ctrl_c_ends_program_even_if_its_command_was_faster() {
     let mut terminal = Terminal::open(&place);
     terminal.type_keys("sh -c 'echo $$ > pid; exec $E run --name e -- sh -c \"echo >> started; exec sleep 100\"'\n");
     place.wait_for_line("started", "");
-    let guard = children(pid_in(&place, "pid"))[0];
+    let guard = children(place.pid_in("pid"))[0];
     let group_leader = children(guard)[0];
 
     kill_process(group_leader, Signal::STOP).unwrap();
@@ -148,7 +146,7 @@ fn processes_that_fork_without_end_are_killed_without_privileges() {
     terminal.type_keys("sh -c 'echo $$ > pid; exec $E lock k -- sh chains'\n");
     wait_until("forks", || place.lines("forks").len() > 100);
 
-    let supervisor = pid_in(&place, "pid");
+    let supervisor = place.pid_in("pid");
     outlive(&children(supervisor), || kill_process(supervisor, Signal::KILL).unwrap());
 
     place.assert_quiet("forks");
@@ -197,7 +195,7 @@ fn program_ends_with_its_terminal() {
 
     drop(terminal);
 
-    let binary = format!("/proc/{}/exe", pid_in(&place, "pid"));
+    let binary = format!("/proc/{}/exe", place.pid_in("pid"));
     wait_until("the end of the program", || !Path::new(&binary).exists());
     assert_eq!(place.lines("started").len(), 1, "the command must not be restarted");
 }

@@ -10,7 +10,7 @@ use rustix::process::{Signal, test_kill_process};
 use serde_json::Value;
 
 use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, reload_with_signal, start_cron, wait_for_job};
-use crate::support::{has_file, parse_pid};
+use crate::support::has_file;
 
 /// With these options, the file `leads` exists until the drain begins, and the drain does not time out during a test.
 const LONG_DRAIN: &[&str] = &["--timing", "economy", "--drain", "1h", "--leader-file", "leads"];
@@ -40,7 +40,7 @@ fn background_work_is_killed_if_the_job_asks_for_that() {
     let (place, _cron) = start_cron(&format!("#: background=kill\n{}", job_with_background_work()), &[]);
 
     place.wait_for_line("output", "background processes were killed");
-    let background_process = parse_pid(&place.wait_for_line("pids", ""));
+    let background_process = place.pid_in("pids");
     wait_until("the end of the background process", || test_kill_process(background_process).is_err());
 }
 

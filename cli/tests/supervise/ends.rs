@@ -190,7 +190,7 @@ fn later_child_outlives_a_killed_guard() {
     // `setsid` removes the terminal, which the command would otherwise share with the tests.
     let wrapper = ["setsid", "sh", "-c", &entry_point, "sh"];
     let supervisor = Running::start(wrapped(&place, &wrapper, &with_script(&place, "run --name e", WORKER)));
-    let helper = parse_pid(&place.wait_for_line("helper", ""));
+    let helper = place.pid_in("helper");
     wait_until("the adoption of the helper", || children(supervisor.pid()).contains(&helper));
 
     let guard = children(supervisor.pid()).into_iter().find(|pid| process_name(*pid) == GUARD_NAME).unwrap();

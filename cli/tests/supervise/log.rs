@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
 use dynamo_elector_rig::cli::{Fate, Place, Remote, built_program, descendants, exit, finish, outlive, wait_until};
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::{output, with_script};
@@ -141,7 +141,7 @@ fn loss_ends_the_command_and_the_log_has_its_cause() {
         let place = &remote.place;
         let run = place.logged(remote.command(&["run", "e", "--", "sh", "-c", script]));
         place.write("run", &run.pid().to_string());
-        let command = Pid::from_raw(place.wait_for_line("began", "").parse().unwrap()).unwrap();
+        let command = place.pid_in("began");
 
         outlive(&[command], || remote.rule(|_| Fate::RequestLost));
         std::thread::sleep(Duration::from_secs(1));

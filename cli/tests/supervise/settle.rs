@@ -4,7 +4,7 @@ use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, exit, wait_until};
 use rustix::process::{Signal, test_kill_process};
 
-use crate::support::{output, parse_pid, with_script};
+use crate::support::{output, with_script};
 
 /// Starts `run` with a `--settle` that does not end during a test.
 fn start_run(remote: &Remote, options: &[&str], script: &str) -> Running {
@@ -118,7 +118,7 @@ fn lock_with_once_reports_a_loss_before_its_key_is_stored() {
 fn stop_signal_keeps_the_status_of_a_command_that_has_ended() {
     let place = Place::new();
     let mut run = place.logged(with_script(&place, "run e --settle 1h", "echo $$ > pid; exit 4"));
-    let command = parse_pid(&place.wait_for_line("pid", ""));
+    let command = place.pid_in("pid");
     wait_until("the end of the command", || test_kill_process(command).is_err());
 
     run.signal(Signal::TERM);

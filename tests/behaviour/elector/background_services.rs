@@ -16,7 +16,7 @@ use crate::checks::{
     wait_for,
 };
 use crate::fixture::candidate;
-use crate::support::{Idle, Lines, cut, kind, millis, seconds, sleep};
+use crate::support::{Idle, Lines, cut, kind, millis, seconds, sleep, work_until_cancelled};
 
 /// The lines that the callbacks of a test have added, in order.
 #[derive(Clone, Default)]
@@ -106,11 +106,6 @@ impl Service for ScriptedService {
         self.log.add(format!("{} {} {}", term.outcome.as_str(), term.fencing_token, term.reason));
         sleep(100).await;
     }
-}
-
-async fn work_until_cancelled(leadership: Leadership) -> WorkResult {
-    leadership.cancelled().await;
-    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

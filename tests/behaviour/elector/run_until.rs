@@ -8,12 +8,7 @@ use futures::FutureExt;
 
 use crate::checks::{case, wait_at_most};
 use crate::fixture::candidate;
-use crate::support::{kind, sleep, slow};
-
-async fn work_until_cancelled(leadership: Leadership) -> WorkResult {
-    leadership.cancelled().await;
-    Ok(())
-}
+use crate::support::{kind, sleep, slow, work_until_cancelled};
 
 async fn lease_is_free(locks: &LockClient) -> bool {
     locks.get("e").await.unwrap().is_none_or(|record| record.is_released())

@@ -1,18 +1,13 @@
 //! A candidate in production campaigns on an existing table, and keeps its fencing tokens in a fence record.
 
 use dynamo_elector::testing::Faults;
-use dynamo_elector::{Elector, Handoff, Leadership, ReleaseOutcome, WorkResult};
+use dynamo_elector::{Elector, Handoff, ReleaseOutcome};
 
 use super::{assert_only_reads_and_updates, wait_for_ttl_check};
 use crate::checks::{Requests, assert_in_range, assert_matches};
 use crate::fixture::{fence_record, plain, table};
 use crate::setup::{acquire_and_release, new_elector};
-use crate::support::sleep;
-
-async fn idle_work(leadership: Leadership) -> WorkResult {
-    leadership.cancelled().await;
-    Ok(())
-}
+use crate::support::{sleep, work_until_cancelled};
 
 pub(super) async fn leads_with_fence_record() -> Faults {
     let engine = table().await;
@@ -33,7 +28,7 @@ pub(super) async fn leads_with_fence_record() -> Faults {
     elector.shutdown().await;
 
     let elector = new_elector(&locks, "nightly-billing");
-    let elected = elector.run_until(elector.wait_for_leadership(), idle_work).await.unwrap();
+    let elected = elector.run_until(elector.wait_for_leadership(), work_until_cancelled).await.unwrap();
     assert_matches!(elected, Some(Ok(())));
 
     let sent = Requests::from_start(&faults).operations();
@@ -57,7 +52,7 @@ pub(super) async fn sends_and_obeys_operator_requests() -> Faults {
 
     let operate = async {
         one.wait_for_leadership().await.unwrap();
-        two.run_in_background(idle_work).unwrap();
+        two.run_in_background(work_until_cancelled).unwrap();
         assert_eq!(two.wait_for_leader().await.unwrap().candidate_name.as_deref(), Some("one"));
 
         let operator = client_two.operator("ops");
@@ -77,7 +72,7 @@ pub(super) async fn sends_and_obeys_operator_requests() -> Faults {
         client_one.fail_keeper();
         assert_eq!(client_two.release_from_file(&release_file).await.unwrap(), ReleaseOutcome::Released);
     };
-    let (crashed_run, ()) = tokio::join!(one.run(idle_work), operate);
+    let (crashed_run, ()) = tokio::join!(one.run(work_until_cancelled), operate);
 
     assert_matches!(crashed_run, Err(_));
     client_two.shutdown().await;

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::terms::PanicOnDrop;
 use super::*;
-use crate::support::{cut, millis};
+use crate::support::{cut, millis, step_forever};
 
 /// How the program runs its schedule. From `AfterCampaign` on, no elector drops the future of `lead`.
 #[derive(Debug, Clone, Copy)]
@@ -115,13 +115,6 @@ async fn endless_job(last_step: Arc<Mutex<Option<Instant>>>) -> WorkResult {
     let mut tasks = JoinSet::new();
     tasks.spawn(step_forever(Arc::clone(&last_step)));
     step_forever(last_step).await
-}
-
-async fn step_forever(last_step: Arc<Mutex<Option<Instant>>>) -> WorkResult {
-    loop {
-        *last_step.lock().unwrap() = Some(Instant::now());
-        sleep(50).await;
-    }
 }
 
 async fn end_term(end: TermEnd, elector: &Elector, locks: &TestClient) {

@@ -1,10 +1,8 @@
 //! How a schedule treats its input: cron expressions written for other schedulers, too many jobs, and long errors.
 
-use dynamo_elector::Leadership;
-
 use super::*;
 use crate::checks::assert_error;
-use crate::support::Lines;
+use crate::support::{Idle, Lines, work_until_cancelled};
 
 fn build(locks: &LockClient, jobs: impl IntoIterator<Item = Job>) -> Result<Schedule, dynamo_elector::Error> {
     let mut builder = Schedule::builder(&new_elector(locks));
@@ -192,23 +190,12 @@ async fn second_use_of_an_elector_is_logged_once() {
         Start,
         Schedule,
     }
-    struct Idle;
-    impl dynamo_elector::Service for Idle {
-        async fn on_elected(&mut self, _: Leadership) -> WorkResult {
-            Ok(())
-        }
-    }
-
-    async fn idle(leadership: Leadership) -> WorkResult {
-        leadership.cancelled().await;
-        Ok(())
-    }
 
     async fn use_elector(elector: &Elector, how: Use) -> Result<(), dynamo_elector::Error> {
         match how {
-            Use::Run => elector.run(idle).await,
-            Use::RunUntil => elector.run_until(std::future::pending::<()>(), idle).await.map(drop),
-            Use::RunInBackground => elector.run_in_background(idle)?.join().await,
+            Use::Run => elector.run(work_until_cancelled).await,
+            Use::RunUntil => elector.run_until(std::future::pending::<()>(), work_until_cancelled).await.map(drop),
+            Use::RunInBackground => elector.run_in_background(work_until_cancelled)?.join().await,
             Use::Start => elector.start(Idle)?.join().await,
             Use::Schedule => Schedule::builder(elector).build()?.run().await,
         }

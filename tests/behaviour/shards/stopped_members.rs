@@ -1,11 +1,12 @@
 //! An error of `Shards::run` also shows in the log, because `join!` with a server hides it from the program.
 
+use dynamo_elector::ErrorKind;
 use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{ErrorKind, LockClient};
 
 use super::{client, idle};
 use crate::checks::{assert_contains, assert_lacks, case};
+use crate::fixture::plain;
 use crate::fleet::{Fleet, until};
 use crate::support::{Lines, key_of, kind, within};
 
@@ -29,8 +30,7 @@ async fn member_that_cannot_join_logs_why_and_keeps_the_error() {
         let fleet = Fleet::new().await;
         fleet.members::<1>(8).await;
         let faults = Faults::none();
-        let builder = LockClient::builder(&fleet.engine().client_with_faults(&faults), "locks");
-        let locks = builder.share_http_client(true).simulated(1_000).build().await.unwrap();
+        let locks = plain(fleet.engine(), &faults).simulated(1_000).build().await.unwrap();
         faults.set(move |call| {
             let is_denied = denied_prefix.is_some_and(|prefix| key_of(call).starts_with(prefix));
             if is_denied { Fault::AccessDenied } else { Fault::Deliver }

@@ -12,7 +12,7 @@ use super::{client, handing_out, idle, one_shard};
 use crate::checks::{assert_in_range, assert_unfinished};
 use crate::fixture::lock_user;
 use crate::fleet::{Fleet, until};
-use crate::support::{cut, drop_after, kind, millis, sleep, within};
+use crate::support::{cut, drop_after, kind, millis, sleep, step_forever, within};
 
 #[tokio::test(start_paused = true)]
 async fn failing_shard_restarts_with_backoff_while_other_shards_continue() {
@@ -127,16 +127,7 @@ async fn work_takes_no_step_beside_the_next_owner_while_run_is_not_polled() {
     let rival = Shards::builder(&rival_locks, "g").count(1).build().unwrap();
     let last_step = Arc::new(Mutex::new(None));
     let step_of_work = Arc::clone(&last_step);
-    let step_forever = move |_| {
-        let last_step = Arc::clone(&step_of_work);
-        async move {
-            loop {
-                *last_step.lock().unwrap() = Some(Instant::now());
-                sleep(50).await;
-            }
-        }
-    };
-    let mut run = Box::pin(member.run(step_forever));
+    let mut run = Box::pin(member.run(move |_| step_forever(Arc::clone(&step_of_work))));
     assert_unfinished(drop_after(10_000, &mut run).await);
 
     cut(&locks.faults);

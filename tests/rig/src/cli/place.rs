@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::Embedded;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
 use super::done::{Done, finish};
@@ -302,6 +302,12 @@ impl Place {
     #[track_caller]
     pub fn wait_for_line(&self, file: &str, text: &str) -> String {
         wait_for(&format!("{text:?} in {file}"), || self.lines(file).into_iter().find(|line| line.contains(text)))
+    }
+
+    /// Waits until a file has a line, and returns the process id in that line.
+    #[track_caller]
+    pub fn pid_in(&self, file: &str) -> Pid {
+        Pid::from_raw(self.wait_for_line(file, "").parse().unwrap()).unwrap()
     }
 
     /// Checks that a process has written to the file, and that the file has stopped growing.

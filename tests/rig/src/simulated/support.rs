@@ -19,6 +19,7 @@ use dynamo_elector::testing::{Call, Fault, Faults};
 use dynamo_elector::{Elector, Embedded, Error, ErrorKind, Leadership, ReleaseOutcome, Service, WorkResult};
 use metrics_exporter_prometheus::PrometheusRecorder;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::caller::Caller;
 
@@ -230,6 +231,20 @@ pub fn simulated<F: Future>(seed: u64, work: impl FnOnce(u64) -> F) -> F::Output
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(work(seed))
+}
+
+/// Work that does nothing until its term ends.
+pub async fn work_until_cancelled(leadership: Leadership) -> WorkResult {
+    leadership.cancelled().await;
+    Ok(())
+}
+
+/// Work that ignores the end of its lease. It notes the time of its latest step.
+pub async fn step_forever(last_step: Arc<Mutex<Option<Instant>>>) -> WorkResult {
+    loop {
+        *last_step.lock().unwrap() = Some(Instant::now());
+        sleep(50).await;
+    }
 }
 
 /// A service that does nothing while it leads.
