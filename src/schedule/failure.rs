@@ -30,7 +30,7 @@ pub struct JobFailure {
     pub run_id: String,
     /// When the run, or the latest missed occurrence, was due.
     pub scheduled_at: SystemTime,
-    /// How often the run was started. 0 for missed occurrences.
+    /// The number of the run's attempts, including any that could not begin. 0 for missed occurrences.
     pub attempts: u32,
     /// How many occurrences were missed. 0 for a run.
     pub missed: u64,

@@ -134,7 +134,7 @@ pub struct PauseStatus {
 pub struct RunStatus {
     /// The part of the run's id after the `@`, which names the scheduled time or the operator's request.
     pub run: String,
-    /// How often the run was started.
+    /// The number of the run's attempts, including any that could not begin.
     pub attempts: u32,
     /// When the last attempt started. For a run that waits for a retry, when the next attempt may start.
     pub started: SystemTime,
@@ -166,7 +166,7 @@ pub enum RunState {
     /// A newer run has replaced this run, or an operator has cancelled it.
     Cancelled,
     /// The run's leader has crashed or lost its lease, or the run's [background work](super::Run::linger) was stopped.
-    /// Whether the run had an effect is unknown.
+    /// An outage can also keep a success from being stored. Whether the run had an effect is unknown.
     Interrupted,
 }
 
