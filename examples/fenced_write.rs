@@ -146,7 +146,8 @@ async fn main() -> anyhow::Result<()> {
     ensure!(write("second", &client, &database, &newer).await? == [Applied; 3], "a leader writes as often as it likes");
 
     for (key, attribute) in [("invoice run", "started_by"), ("report", "written_by")] {
-        let item = client.get_item().table_name(TABLE).key("key", text(key)).send().await?.item.context("written")?;
+        let read = client.get_item().table_name(TABLE).key("key", text(key)).consistent_read(true);
+        let item = read.send().await?.item.context("written")?;
         ensure!(item.get(attribute) == Some(&text("second")), "{item:?}");
     }
     let row: (String, u64) =

@@ -70,6 +70,7 @@ var (
 )
 
 // Work runs under a lease. It must return soon after ctx is cancelled: nothing else can stop it.
+// Read and commit inside it, or the next holder can repeat your work.
 type Work func(ctx context.Context, lease *Lease) error
 
 // Sidecar is a client of `dynamo-elector serve --for-clients`. Goroutines may share it.

@@ -16,6 +16,8 @@ pub(crate) fn start(locks: &LockClient, partner: Partner) -> Result<ServiceHandl
 }
 
 /// State that outlives a term. The callbacks run in order on one task, so they need no mutex.
+///
+/// Load shared state, such as a cursor, again in `on_elected`, because another leader may have changed it.
 struct Poller {
     partner: Partner,
     polls: u64,

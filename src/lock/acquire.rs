@@ -364,6 +364,9 @@ impl Acquire {
     ///
     /// `work` may borrow, and may use `?` on any error. To get an error back with its own type, return it inside of `Ok`.
     ///
+    /// Read and commit inside `work`, or the next holder can repeat it. In DynamoDB, read with `consistent_read(true)`.
+    /// Make the key from a stored id, because `7` and `07` in a request would name two locks.
+    ///
     /// # Guarantee
     ///
     /// `Ok` means that the lock was [valid](Lock::is_valid) from the start of `work` until its end. `work` is not polled

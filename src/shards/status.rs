@@ -9,6 +9,7 @@ use crate::error::Error;
 /// The number of the shard that `key` belongs to, in a group of `count` numbered shards.
 ///
 /// It is the CRC-32 of the key, as zlib calculates it, modulo `count`. That never changes, and most languages have it.
+/// Pass a stored id instead of a request's text, because `7` and `07` can belong to different shards.
 ///
 /// # Panics
 ///
