@@ -14,12 +14,10 @@ import socket
 import sqlite3
 import tempfile
 import unittest
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fleet import ROOT, is_listening, wait_for
+from fleet import ROOT, post, wait_for
 from manual import SOURCES, install
 from recipes import new_fleet
 
@@ -36,18 +34,6 @@ def setUpModule():
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as free:
         return free.getsockname()[1]
-
-
-def post(port, path, pause=""):
-    """Returns the status of the response. `pause` names the point at which the request waits for the test."""
-    wait_for("the server", lambda: is_listening(("127.0.0.1", port), socket.AF_INET), 90)
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method="POST", headers={"Pause": pause})
-    try:
-        response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=90)
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        return response.status
 
 
 class Shop:
@@ -77,7 +63,7 @@ class Shop:
         paused = self.folder / "paused"
 
         with ThreadPoolExecutor() as threads:
-            first = threads.submit(post, self.port, path, pause)
+            first = threads.submit(post, self.port, path, {"Pause": pause})
             wait_for(f"the pause {pause}", paused.exists, 90)
 
             second = threads.submit(post, self.port, path)

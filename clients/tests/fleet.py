@@ -12,6 +12,8 @@ import subprocess
 import tempfile
 import threading
 import time
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -39,6 +41,18 @@ def is_stopped(pid):
 def is_listening(address, family=socket.AF_UNIX):
     with socket.socket(family) as connection:
         return connection.connect_ex(str(address) if family == socket.AF_UNIX else address) == 0
+
+
+def post(port, path, headers=None):
+    """Returns the status of the response. It waits until the server listens."""
+    wait_for("the server", lambda: is_listening(("127.0.0.1", port), socket.AF_INET), 90)
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method="POST", headers=headers or {})
+    try:
+        response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=90)
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return response.status
 
 
 def metric(path, name):

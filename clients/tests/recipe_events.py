@@ -18,13 +18,11 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.error
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from fleet import ROOT, is_listening, wait_for
+from fleet import ROOT, post, wait_for
 from manual import BLOCKS, PAGES, SOURCES, blocks_of, install, line_with, shell
 from node_packages import tool
 from python_scripts import report
@@ -282,14 +280,7 @@ class Replica:
 
     def charge(self):
         """Returns the status of the response."""
-        wait_for("the server", lambda: is_listening(("127.0.0.1", self.port), socket.AF_INET), 90)
-        request = urllib.request.Request(f"http://127.0.0.1:{self.port}/customers/7/charge", method="POST")
-        try:
-            response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=90)
-        except urllib.error.HTTPError as error:
-            response = error
-        with response:
-            return response.status
+        return post(self.port, "/customers/7/charge")
 
 
 @contextlib.contextmanager
