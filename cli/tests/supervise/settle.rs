@@ -75,7 +75,7 @@ fn failed_hook_counts_after_an_outage() {
 fn command_that_an_outage_stops_runs_again() {
     let remote = Remote::start();
     let script = "echo $ELECTION_FENCING_TOKEN >> began; exec sleep 100";
-    let _run = start_run(&remote, &["--restart", "never"], script);
+    let mut run = start_run(&remote, &["--restart", "never"], script);
     remote.place.wait_for_line("began", "1");
 
     remote.rule(|_| Fate::RequestLost);
@@ -83,6 +83,11 @@ fn command_that_an_outage_stops_runs_again() {
     remote.rule(|_| Fate::Delivered);
 
     wait_until("the second run", || remote.place.lines("began").len() == 2);
+
+    // The second signal ends `--settle`. If `run` were killed instead, its guard process would stay for that hour.
+    run.signal(Signal::TERM);
+    run.signal_again(Signal::TERM);
+    run.ended();
 }
 
 #[test]
