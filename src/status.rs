@@ -26,9 +26,6 @@ pub struct LeaderInfo {
     pub candidate_name: Option<String>,
     /// The data that it advertises, such as its address.
     pub advertised: Option<Vec<u8>>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `advertised`")]
-    pub data: Option<Vec<u8>>,
     /// Its fencing token, if the leader's client writes one.
     pub fencing_token: Option<u64>,
     /// When it acquired the lease, by its wall clock, which DynamoDB's time corrects. For people: never compare it.
@@ -88,9 +85,6 @@ pub struct Status {
     /// The current error of the store. `None` while it responds and the record is usable. A successful read does not
     /// clear the error of a write.
     pub last_error: Option<StoreError>,
-    #[doc(hidden)]
-    #[deprecated(note = "use `last_error`")]
-    pub trouble: Option<StoreError>,
     /// Whether this candidate is paused: it follows, but does not claim the lease.
     pub is_paused: bool,
     /// Who has paused the whole election, and why: no candidate claims the lease. `None` unless an operator has. A leader
@@ -124,8 +118,6 @@ impl Status {
             last_end: None,
             last_release: None,
             last_error: None,
-            #[allow(deprecated, reason = "a former field is kept equal")]
-            trouble: None,
             is_paused: false,
             election_pause: None,
             change: 0,
@@ -143,7 +135,6 @@ impl Status {
     /// time.
     pub(crate) fn differs_from(&self, before: &Self) -> bool {
         // The pattern lists every field, so that a new field can't be forgotten here.
-        #[allow(deprecated, reason = "a former field is kept equal")]
         let Self {
             role,
             epoch,
@@ -154,7 +145,6 @@ impl Status {
             is_paused,
             election_pause,
             was_leader,
-            trouble: _,
             change: _,
             since: _,
             contact: _,

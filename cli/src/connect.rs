@@ -197,8 +197,7 @@ impl StoreOptions {
 
     /// Applies the options that say how records are named and written.
     pub(crate) fn configure(&self, mut builder: LockClientBuilder) -> LockClientBuilder {
-        // The command line has never published the deprecated metric names, and CloudWatch bills for each name.
-        builder = builder.partition_key_name(&self.partition_key).deprecated_metrics(false);
+        builder = builder.partition_key_name(&self.partition_key);
         if let Some((name, value)) = self.sort_key.as_ref().zip(self.sort_value.as_ref()) {
             builder = builder.sort_key_name(name).sort_key_value(value);
         }

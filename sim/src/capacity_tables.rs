@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::capacity::Workload;
+use crate::cost::Workload;
 use crate::simulator::{grouped, profiles};
 use crate::timing::Timing;
 
@@ -12,7 +12,7 @@ const READ_PRICE: f64 = 0.125;
 
 /// An election with one deployment a day, and one crash a month.
 fn typical(timing: Timing, candidates: u32) -> Workload {
-    Workload::new(timing, candidates).hand_overs(30).crashes(1)
+    Workload::new(timing, candidates).handoffs(30).crashes(1)
 }
 
 fn rounded(number: f64) -> String {

@@ -37,14 +37,11 @@ include!(concat!(env!("OUT_DIR"), "/shard_plan.rs"));
 #[path = "../../src/timing.rs"]
 mod timing;
 
-#[allow(dead_code, unreachable_pub, reason = "public in the published crate")]
-#[path = "../../src/cost.rs"]
-mod capacity;
-
 mod capacity_tables;
 pub mod cli;
 mod client;
 mod clock;
+mod cost;
 #[cfg(test)]
 mod interleavings;
 mod model;
@@ -55,3 +52,7 @@ mod record;
 mod schedule;
 mod shards;
 mod simulator;
+
+// `cost` takes these from its parent module, because a test of the library includes it too.
+use protocol::MOST_PAUSE;
+use timing::Timing;

@@ -247,9 +247,7 @@ impl StatusPublisher {
 
         // R10: the data is copied before the status is locked, so that the keeper never waits for a large copy.
         let fencing_token = leader.fencing_token;
-        #[allow(deprecated, reason = "a former field is kept equal")]
-        let new_leader_info =
-            Arc::new(LeaderInfo { data: Some(data.clone()), advertised: Some(data), ..LeaderInfo::clone(leader) });
+        let new_leader_info = Arc::new(LeaderInfo { advertised: Some(data), ..LeaderInfo::clone(leader) });
 
         self.update(|_, status| {
             // The term may have ended during the copy.
@@ -649,8 +647,6 @@ impl StatusPublisher {
             owner: self.owner.to_string(),
             candidate_name: self.candidate_name.clone(),
             advertised: self.advertised.clone(),
-            #[allow(deprecated, reason = "a former field is kept equal")]
-            data: self.advertised.clone(),
             fencing_token: Some(fencing_token),
             acquired_at: Some(acquired.acquired_at.to_owned()),
         });
@@ -727,8 +723,6 @@ fn leader_in(record: &LockRecord) -> LeaderInfo {
         owner: record.owner().to_owned(),
         candidate_name: record.candidate_name().map(str::to_owned),
         advertised: record.data().map(<[u8]>::to_vec),
-        #[allow(deprecated, reason = "a former field is kept equal")]
-        data: record.data().map(<[u8]>::to_vec),
         fencing_token: record.fencing_token(),
         acquired_at: record.acquired_at().map(str::to_owned),
     }

@@ -237,8 +237,6 @@ impl StatusSource {
 
         let mut status = Status::clone(&before);
         change(&mut status, &before);
-        #[allow(deprecated, reason = "a former field is kept equal")]
-        status.trouble.clone_from(&status.last_error);
 
         drop(before);
         Some(self.latest.swap(Arc::new(status)))

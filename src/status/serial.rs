@@ -43,11 +43,10 @@ impl Serialize for Role {
 /// Advertised data is serialized as text. If it is not UTF-8, it is `null`.
 impl Serialize for LeaderInfo {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut fields = to.serialize_struct("LeaderInfo", 6)?;
+        let mut fields = to.serialize_struct("LeaderInfo", 5)?;
         fields.serialize_field("owner", &self.owner)?;
         fields.serialize_field("candidate_name", &self.candidate_name)?;
         fields.serialize_field("advertised", &self.advertised_text())?;
-        fields.serialize_field("address", &self.advertised_text())?; // The deprecated name of `advertised`.
         fields.serialize_field("fencing_token", &self.fencing_token)?;
         fields.serialize_field("acquired_at", &self.acquired_at)?;
         fields.end()
@@ -79,7 +78,7 @@ impl Serialize for StoreError {
 /// Values that depend on the clock are computed when the status is serialized.
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let mut fields = to.serialize_struct("Status", 16)?;
+        let mut fields = to.serialize_struct("Status", 15)?;
         fields.serialize_field("role", &self.role)?;
         fields.serialize_field("is_leader", &self.is_leader())?;
         fields.serialize_field("stop_reason", &self.role.stop_reason().map(|reason| reason.as_str()))?;
@@ -92,7 +91,6 @@ impl Serialize for Status {
         fields.serialize_field("last_end", &self.last_end)?;
         fields.serialize_field("last_release", &self.last_release)?;
         fields.serialize_field("last_error", &self.last_error)?;
-        fields.serialize_field("trouble", &self.last_error)?; // The deprecated name of `last_error`.
         fields.serialize_field("is_paused", &self.is_paused)?;
         fields.serialize_field("election_pause", &self.election_pause)?;
         fields.serialize_field("last_contact_ms", &self.last_contact().map(whole_millis))?;

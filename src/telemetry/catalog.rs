@@ -14,8 +14,7 @@
 use smallvec::SmallVec;
 
 use super::event::{CALLBACKS, MISSED, Name, RUN_OUTCOMES};
-use super::facade::{Counter, Facade, Gauge, Histogram, Key, Kind, Series, Text, Unit};
-use super::former_names;
+use super::facade::{Counter, Facade, Gauge, Histogram, Kind, Series, Text, Unit};
 use crate::error::ErrorKind;
 use crate::protocol::{EndReason, ReleaseOutcome};
 use crate::store::Op;
@@ -160,18 +159,10 @@ catalog! {
     JOB_NEXT_RUN: Gauge "scheduled_job_next_run_timestamp_seconds" [job_name] Seconds, "When the job is due next, as this process knew it when it led last; 0 while scheduled_job_paused is 1";
 }
 
-/// The lock client that records a value.
-#[derive(Debug, Clone)]
-pub(crate) struct MetricSource {
-    pub(crate) table: Name,
-    /// Whether the client also records its metrics under their deprecated names.
-    pub(crate) former_names: bool,
-}
-
-/// The client whose metrics a meter records, and the version of the crate `metrics` that the meter reports to.
+/// The table of the client whose metrics a meter records, and the version of the crate `metrics` that the meter reports to.
 #[derive(Debug, Clone)]
 pub(super) struct Route {
-    pub(super) source: MetricSource,
+    pub(super) table: Name,
     pub(super) facade: Facade,
 }
 
@@ -184,7 +175,7 @@ pub(super) struct MetricLabels<'a> {
 }
 
 impl Metric {
-    fn key<'a>(self, name: &'static str, labels: MetricLabels<'a>, value: Option<&'static str>) -> Key<'a> {
+    fn series<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Series<'a> {
         let mut pairs = SmallVec::new();
         if self.scope != Scope::Client
             && let Some(election) = labels.name
@@ -201,21 +192,12 @@ impl Metric {
         }
 
         // Every series has the label `table`, because elections with the same name in two tables are unrelated.
-        pairs.push(("table", Text::Shared(&labels.route.source.table)));
-        Key { name, labels: pairs }
+        pairs.push(("table", Text::Shared(&labels.route.table)));
+        Series { facade: labels.route.facade, name: self.name, labels: pairs }
     }
 
     fn is_of_group(self) -> bool {
         self.name.starts_with("leader_election_shard")
-    }
-
-    fn former_name(self, labels: MetricLabels<'_>) -> Option<&'static str> {
-        if labels.route.source.former_names { former_names::of_metric(self.name) } else { None }
-    }
-
-    fn series<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Series<'a> {
-        let former = self.former_name(labels).map(|name| self.key(name, labels, value.map(former_names::of_value)));
-        Series { facade: labels.route.facade, key: self.key(self.name, labels, value), former }
     }
 
     pub(super) fn counter<'a>(self, labels: MetricLabels<'a>, value: Option<&'static str>) -> Counter<'a> {
@@ -228,14 +210,6 @@ impl Metric {
 
     pub(super) fn histogram(self, labels: MetricLabels<'_>) -> Histogram<'_> {
         Histogram(self.series(labels, None))
-    }
-
-    fn describe(self, labels: MetricLabels<'_>) {
-        let facade = labels.route.facade;
-        facade.describe(self.name, self.kind, self.unit, self.help.to_owned());
-        if let Some(former_name) = self.former_name(labels) {
-            facade.describe(former_name, self.kind, self.unit, format!("Deprecated: use {}", self.name));
-        }
     }
 
     /// Creates all series of this metric. It adds 0 to them instead of setting them to 0, because another client of this
@@ -259,7 +233,7 @@ impl Metric {
 pub(super) fn register_client(route: &Route) {
     let labels = MetricLabels { route, name: None, job: None };
     for metric in ALL {
-        metric.describe(labels);
+        route.facade.describe(metric.name, metric.kind, metric.unit, metric.help);
     }
     register_where(labels, |metric| metric.scope == Scope::Client);
 }

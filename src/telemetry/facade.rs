@@ -7,9 +7,6 @@ use smallvec::SmallVec;
 
 use super::event::Name;
 
-/// The target in the metadata of every metric. Recorders may filter by it, so it must not change.
-const TARGET: &str = "dynamo_elector::telemetry::catalog";
-
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Facade {
     V0_24,
@@ -54,7 +51,7 @@ impl Facade {
         with_crate!(self, |facade| facade::with_recorder(|recorder| std::ptr::from_ref(recorder).cast::<()>().addr()))
     }
 
-    pub(super) fn describe(self, name: &'static str, kind: Kind, unit: Unit, help: String) {
+    pub(super) fn describe(self, name: &'static str, kind: Kind, unit: Unit, help: &'static str) {
         with_crate!(self, |facade| {
             let unit = match unit {
                 Unit::Bytes => facade::Unit::Bytes,
@@ -77,36 +74,28 @@ pub(super) enum Text<'a> {
     Shared(&'a Name),
 }
 
-/// The metric name and the labels that identify one series.
-pub(super) struct Key<'a> {
-    pub(super) name: &'static str,
-    pub(super) labels: SmallVec<[(&'static str, Text<'a>); 4]>,
-}
-
-/// One series, and its copy under a deprecated name if that is exported.
+/// One series, which its metric name and its labels identify.
 ///
 /// Each use gets a new handle from the current recorder, because a handle from before the application has installed its
 /// recorder would never record anything.
 pub(super) struct Series<'a> {
     pub(super) facade: Facade,
-    pub(super) key: Key<'a>,
-    pub(super) former: Option<Key<'a>>,
+    pub(super) name: &'static str,
+    pub(super) labels: SmallVec<[(&'static str, Text<'a>); 4]>,
 }
 
-/// Evaluates `$body` for each name of a series, with the handle that the macro `$kind` of `metrics` returns for it.
-macro_rules! for_each_handle {
+/// Evaluates `$body` with the handle that the macro `$kind` of `metrics` returns for a series.
+macro_rules! with_handle {
     ($series:expr, $kind:ident, |$handle:ident| $body:expr) => {
-        for key in [&$series.key].into_iter().chain(&$series.former) {
-            with_crate!($series.facade, |facade| {
-                let labels = key.labels.iter().map(|&(label, text)| match text {
-                    Text::Fixed(text) => facade::Label::from_static_parts(label, text),
-                    Text::Shared(text) => facade::Label::new(label, facade::SharedString::from_shared(Name::clone(text))),
-                });
-                let labels: Vec<_> = labels.collect();
-                let $handle = facade::$kind!(target: TARGET, key.name, labels);
-                $body
+        with_crate!($series.facade, |facade| {
+            let labels = $series.labels.iter().map(|&(label, text)| match text {
+                Text::Fixed(text) => facade::Label::from_static_parts(label, text),
+                Text::Shared(text) => facade::Label::new(label, facade::SharedString::from_shared(Name::clone(text))),
             });
-        }
+            let labels: Vec<_> = labels.collect();
+            let $handle = facade::$kind!($series.name, labels);
+            $body
+        })
     };
 }
 
@@ -114,7 +103,7 @@ pub(super) struct Counter<'a>(pub(super) Series<'a>);
 
 impl Counter<'_> {
     pub(super) fn increment(&self, by: u64) {
-        for_each_handle!(self.0, counter, |counter| counter.increment(by));
+        with_handle!(self.0, counter, |counter| counter.increment(by));
     }
 }
 
@@ -122,12 +111,12 @@ pub(super) struct Gauge<'a>(pub(super) Series<'a>);
 
 impl Gauge<'_> {
     pub(super) fn increment(&self, by: f64) {
-        for_each_handle!(self.0, gauge, |gauge| gauge.increment(by));
+        with_handle!(self.0, gauge, |gauge| gauge.increment(by));
     }
 
     pub(super) fn set(&self, value: impl Into<f64>) {
         let value = value.into();
-        for_each_handle!(self.0, gauge, |gauge| gauge.set(value));
+        with_handle!(self.0, gauge, |gauge| gauge.set(value));
     }
 }
 
@@ -135,11 +124,11 @@ pub(super) struct Histogram<'a>(pub(super) Series<'a>);
 
 impl Histogram<'_> {
     pub(super) fn record(&self, value: f64) {
-        for_each_handle!(self.0, histogram, |histogram| histogram.record(value));
+        with_handle!(self.0, histogram, |histogram| histogram.record(value));
     }
 
     /// Creates the series without a value.
     pub(super) fn create(&self) {
-        for_each_handle!(self.0, histogram, |histogram| drop(histogram));
+        with_handle!(self.0, histogram, |histogram| drop(histogram));
     }
 }

@@ -88,10 +88,7 @@ impl GaugeState {
             JobEvent::Recorded(gauges) => {
                 // Only registered jobs are updated, so that the last run of a removed job does not bring its gauges back.
                 if let Some(known) = jobs.get_mut(name).and_then(|jobs| jobs.get_mut(job)) {
-                    // A leader that runs an earlier release keeps only the latest runs in the record, so the record may
-                    // have lost the last success.
-                    let last_success = gauges.last_success.max(known.last_success);
-                    *known = JobGauges { last_success, ..*gauges };
+                    *known = *gauges;
                 }
             }
             _ => {}

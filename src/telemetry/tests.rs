@@ -30,9 +30,8 @@ struct Harness {
 
 impl Harness {
     fn new(events_during_report: usize) -> Self {
-        let source = MetricSource { table: "locks".into(), former_names: false };
         Self {
-            telemetry: Telemetry::start(false, source, ElectionLabels::Each, Clock::simulated()).unwrap(),
+            telemetry: Telemetry::start(false, "locks".into(), ElectionLabels::Each, Clock::simulated()).unwrap(),
             gauges: RefCell::default(),
             events_dropped: Arc::default(),
             reports: Cell::new(0),

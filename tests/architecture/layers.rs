@@ -13,7 +13,6 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("panics", &[]),
     ("error", &[]),
     ("timing", &["protocol"]),
-    ("cost", &["protocol", "timing"]),
     ("wake", &["panics"]),
     ("clock", &["protocol"]),
     ("embedded", &["clock", "error"]),
@@ -50,10 +49,6 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "shards",
         &["clock", "elector", "error", "fence", "lease", "lock", "panics", "protocol", "store", "telemetry", "work"],
-    ),
-    (
-        "deprecated",
-        &["cost", "elector", "embedded", "error", "lease", "lock", "protocol", "status", "store", "testing", "timing"],
     ),
     ("testing", &["elector", "embedded", "error", "lock", "schedule", "shards", "store", "timing", "work"]),
 ];

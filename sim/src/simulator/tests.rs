@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::scenario::Fault;
 use super::stats::Counts;
 use super::*;
-use crate::capacity::Workload;
+use crate::cost::Workload;
 use crate::timing::Timing;
 
 /// Each seed simulates an election of ten minutes. This many seeds take some seconds of real time.

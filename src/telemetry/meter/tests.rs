@@ -4,7 +4,6 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::*;
 use crate::telemetry::CandidateGauges;
-use crate::telemetry::MetricSource;
 use crate::telemetry::event::CALLBACKS;
 use crate::telemetry::facade::Facade;
 
@@ -255,5 +254,5 @@ fn jobs_of_elections_without_labels_have_no_gauges() {
 }
 
 fn route() -> Route {
-    Route { source: MetricSource { table: "locks".into(), former_names: false }, facade: Facade::V0_25 }
+    Route { table: "locks".into(), facade: Facade::V0_25 }
 }

@@ -109,7 +109,7 @@ async fn nested_routes_are_redirected_with_their_whole_path() {
         ("http://a", "/tenants/x%2Fy/jobs", "http://a/tenants/x%2Fy/jobs"),
         ("http://service", "/service/jobs", "http://service/service/jobs"),
         ("http://proxy/a/", "/api/v1/jobs", "http://proxy/a/api/v1/jobs"),
-        ("http://a/api/v1", "/api/v1/jobs?id=7", "http://a/api/v1/jobs?id=7"),
+        ("http://proxy/service", "/service/jobs", "http://proxy/service/service/jobs"),
     ] {
         leadership.advertise(advertised).unwrap();
         sleep(10_000).await;

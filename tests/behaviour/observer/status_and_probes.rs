@@ -266,11 +266,11 @@ async fn status_health_and_transitions_can_be_serialized() {
         "fencing_token": 1,
         "leader": {
             "owner": "node-1", "candidate_name": "web-1", "advertised": "http://one", "fencing_token": 1,
-            "acquired_at": "1970-01-01T00:00:00Z", "address": "http://one",
+            "acquired_at": "1970-01-01T00:00:00Z",
         },
         "leader_seen_ms": 1500, "leader_expires_in_ms": status["leader_expires_in_ms"],
         "last_end": null, "last_release": null, "last_error": null, "last_contact_ms": status["last_contact_ms"],
-        "is_paused": false, "election_pause": null, "trouble": null,
+        "is_paused": false, "election_pause": null,
     });
     assert_eq!(status, expected);
     assert_in_range("leader_expires_in_ms", status["leader_expires_in_ms"].as_u64().unwrap(), 6_400..=8_000);

@@ -1,18 +1,25 @@
 //! Compares the cost model of `docs/capacity.md` with the requests that candidates really send: in the steady state,
 //! with handoffs and with crashes, for every timing profile.
 
-#![allow(deprecated, reason = "the model is public only for earlier programs")]
+#[allow(dead_code, reason = "the simulator uses the rest")]
+#[path = "../../../sim/src/cost.rs"]
+mod cost;
+
+use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Elector, Embedded, Timing, Usage, Workload};
+use dynamo_elector::{Elector, Embedded, Timing};
 use tokio::time::Instant;
 
+use self::cost::{Usage, Workload};
 use super::start_candidate;
 use crate::checks::assert_in_range;
 use crate::fixture::{TestClient, candidate};
 use crate::support::{raw, simulated, slow, within};
 
+/// The longest pause between two reads of a follower, which the library keeps private.
+const MOST_PAUSE: Duration = Duration::from_secs(5);
 const CANDIDATES: u32 = 3;
 const SECONDS_PER_MONTH: f64 = 730.0 * 3_600.0;
 /// How many handoffs or crashes happen in a run.
@@ -114,7 +121,7 @@ async fn compare_with_model(timing: Timing, scenario: Scenario) {
     let workload = Workload::new(timing, CANDIDATES);
     let model = match scenario {
         Scenario::SteadyState => workload.over(time),
-        Scenario::Handoffs => workload.hand_overs(changes_per_month).over(time),
+        Scenario::Handoffs => workload.handoffs(changes_per_month).over(time),
         Scenario::Crashes => workload.crashes(changes_per_month).over(time),
     };
 

@@ -36,12 +36,8 @@ async fn documented_metrics_match_scraped_metrics() {
 
     let scrape = Scrape::of(&recorder);
     let labels = scrape.labels();
-    let scraped: BTreeSet<_> = scrape
-        .types
-        .iter()
-        .filter(|(name, _)| !scrape.helps[*name].starts_with("Deprecated"))
-        .map(|(name, kind)| (name.clone(), kind.clone(), labels[name].clone()))
-        .collect();
+    let scraped: BTreeSet<_> =
+        scrape.types.iter().map(|(name, kind)| (name.clone(), kind.clone(), labels[name].clone())).collect();
 
     let documented: BTreeSet<_> = table("Metrics")
         .into_iter()

@@ -1,10 +1,9 @@
-//! What elections cost: requests and capacity units. The simulator includes this file for `docs/capacity.md`, and
-//! `tests/behaviour/store/cost_model.rs` compares the formulas with counted requests.
+//! What elections cost: requests and capacity units, for `docs/capacity.md`. `tests/behaviour/store/cost_model.rs` includes
+//! this file, and compares the formulas with counted requests.
 
 use std::time::Duration;
 
-use crate::protocol::MOST_PAUSE;
-use crate::timing::Timing;
+use super::{MOST_PAUSE, Timing};
 
 /// A month, as AWS counts it: 730 hours.
 const MONTH: Duration = Duration::from_secs(730 * 60 * 60);
@@ -39,52 +38,46 @@ const POLLED_HEARTBEATS: f64 = 2.0;
 /// for locks, and storage.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[must_use]
-pub struct Workload {
+pub(crate) struct Workload {
     timing: Timing,
     candidates: u32,
     elections: u32,
     handoffs: u32,
     crashes: u32,
-    record_bytes: u32,
 }
 
 impl Workload {
     /// One election in which nothing happens. `candidates` includes the leader.
-    pub fn new(timing: Timing, candidates: u32) -> Self {
-        Self { timing, candidates, elections: 1, handoffs: 0, crashes: 0, record_bytes: 0 }
+    pub(crate) fn new(timing: Timing, candidates: u32) -> Self {
+        Self { timing, candidates, elections: 1, handoffs: 0, crashes: 0 }
     }
 
     /// How many such elections there are.
-    pub fn elections(mut self, elections: u32) -> Self {
+    #[cfg(test)]
+    pub(crate) fn elections(mut self, elections: u32) -> Self {
         self.elections = elections;
         self
     }
 
     /// How often a month each leader hands off: mostly at deployments.
-    pub fn hand_overs(mut self, a_month: u32) -> Self {
+    pub(crate) fn handoffs(mut self, a_month: u32) -> Self {
         self.handoffs = a_month;
         self
     }
 
     /// How often a month each leader crashes and is back before its lease is over.
-    pub fn crashes(mut self, a_month: u32) -> Self {
+    pub(crate) fn crashes(mut self, a_month: u32) -> Self {
         self.crashes = a_month;
         self
     }
 
-    /// The size of a record with its data. It changes the cost only above 1 KB.
-    pub fn record_bytes(mut self, bytes: u32) -> Self {
-        self.record_bytes = bytes;
-        self
-    }
-
     /// What the elections cost in a month of 730 hours.
-    pub fn per_month(&self) -> Usage {
+    pub(crate) fn per_month(&self) -> Usage {
         self.over(MONTH)
     }
 
     /// What the elections cost in any other time, for instance in a second to compare it with the limits of a table.
-    pub fn over(&self, time: Duration) -> Usage {
+    pub(crate) fn over(&self, time: Duration) -> Usage {
         if self.candidates == 0 {
             return Usage::default();
         }
@@ -127,34 +120,31 @@ impl Workload {
         let read_requests = reads * elections;
         let history_updates = leader_changes * elections;
 
-        let record_units = |bytes_per_unit: u32| f64::from(self.record_bytes.div_ceil(bytes_per_unit).max(1));
         Usage {
             write_requests,
             read_requests,
-            write_units: (write_requests - history_updates) * record_units(1_024)
-                + history_updates * HISTORY_WRITE_UNITS,
-            read_units: ((read_requests - history_updates) * record_units(4_096) + history_updates) / 2.0,
+            write_units: write_requests - history_updates + history_updates * HISTORY_WRITE_UNITS,
+            read_units: read_requests / 2.0,
         }
     }
 }
 
 /// Requests, and the capacity units that DynamoDB bills for them.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-#[non_exhaustive]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Conditional writes.
-    pub write_requests: f64,
+    pub(crate) write_requests: f64,
     /// Eventually consistent reads.
-    pub read_requests: f64,
+    pub(crate) read_requests: f64,
     /// Write capacity units.
-    pub write_units: f64,
+    pub(crate) write_units: f64,
     /// Read capacity units.
-    pub read_units: f64,
+    pub(crate) read_units: f64,
 }
 
 impl Usage {
     /// What this usage costs at these prices, in their currency.
-    pub fn price(&self, per_million_write_units: f64, per_million_read_units: f64) -> f64 {
+    pub(crate) fn price(&self, per_million_write_units: f64, per_million_read_units: f64) -> f64 {
         (self.write_units * per_million_write_units + self.read_units * per_million_read_units) / 1e6
     }
 }
