@@ -67,7 +67,6 @@ pub(crate) struct StoreOptions {
     /// Overrides the lease of --timing, for example with 5m. A command survives a DynamoDB outage of about half the
     /// lease. After a crash, the next process waits for the whole lease.
     #[arg(long, global = true, env = "DYNAMO_ELECTOR_LEASE", value_name = "DURATION", value_parser = input::duration)]
-    #[serde(default)]
     lease: Option<Duration>,
     /// Stores fencing tokens in a separate record, so that other lock clients can't reset them. All replicas need the
     /// same setting.
@@ -85,7 +84,6 @@ pub(crate) struct StoreOptions {
         value_enum,
         default_value_t
     )]
-    #[serde(default)]
     lease_format: LeaseFormatOption,
     #[arg(skip)]
     #[serde(skip)]
@@ -96,10 +94,8 @@ pub(crate) struct StoreOptions {
 enum LeaseFormatOption {
     /// `10s`, for dynamolock.
     #[default]
-    #[value(alias = "go-duration")]
     Go,
     /// `10000`, for the Java client of AWS. Elections then need `--fence-record`.
-    #[value(alias = "milliseconds")]
     Java,
 }
 

@@ -15,8 +15,6 @@ use super::driver::Supervisor;
 use super::health::CheckOptions;
 use crate::output::ms_since;
 
-/// The target of this file's log lines. Users see it in the JSON log, so it does not follow the module path.
-const LOG_TARGET: &str = "dynamo_elector::supervisor::trial";
 /// How often the elector's status is polled during the trial. The status is in memory, so a poll sends no request.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,7 +60,7 @@ impl ReadinessGate {
             if !self.is_passed() && self.run_trial(command).await {
                 let previous_reason = self.not_ready_reason.send_replace(None);
                 if previous_reason.is_some() {
-                    tracing::info!(target: LOG_TARGET, "the trial is passed, so this process is ready");
+                    tracing::info!("the trial is passed, so this process is ready");
                 }
             }
             std::future::pending().await
@@ -120,7 +118,7 @@ impl ReadinessGate {
 /// nomination if it is able to lead.
 async fn request_handoff(elector: &Elector, locks: &LockClient, token: Option<u64>) {
     let name = elector.name();
-    tracing::info!(target: LOG_TARGET, %name, "asking the leader to hand off, for the trial");
+    tracing::info!(%name, "asking the leader to hand off, for the trial");
 
     let mut operator = locks.operator(locks.owner()).reason("the trial of a new process").wait(Duration::ZERO);
     // Limit the request to the observed term, because a later leader may be running its own trial.
@@ -129,6 +127,6 @@ async fn request_handoff(elector: &Elector, locks: &LockClient, token: Option<u6
     }
 
     if let Err(error) = Box::pin(operator.transfer(name, locks.owner())).await {
-        tracing::info!(target: LOG_TARGET, %name, "the trial waits: {error}");
+        tracing::info!(%name, "the trial waits: {error}");
     }
 }

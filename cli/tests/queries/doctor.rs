@@ -18,7 +18,6 @@ fn doctor_finds_no_problem_with_a_leader() {
     assert_ok_without_fix(&report, "record");
     assert_ok_without_fix(&report, "subreaper");
     assert_checked(&report, "latency");
-    assert_checked(&report, "pidfd");
     if cfg!(target_os = "linux") {
         assert_checked(&report, "clock");
         assert_checked(&report, "cpu");

@@ -169,8 +169,8 @@ fn assert_each_missing_grant_is_named(role: &str, policies: &str) {
         };
         assert_ne!(report.code, 0, "{report:?}");
         assert_contains(failed_checks(&report).join("\n"), &finding);
-        // Although IAM has denied a request, `doctor` must go on to its checks of the local machine, such as `pidfd`.
-        assert_checked(&report, "pidfd");
+        // Although IAM has denied a request, `doctor` must go on to its checks of the local machine, such as `subreaper`.
+        assert_checked(&report, "subreaper");
     }
 }
 

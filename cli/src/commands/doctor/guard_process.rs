@@ -22,7 +22,4 @@ pub(super) fn check(findings: &mut Findings) {
             error.to_string(),
         ),
     }
-
-    // The guard process does not use pidfds. The check is still listed, because scripts may look it up by name.
-    findings.ok("pidfd", "not needed".to_owned());
 }
