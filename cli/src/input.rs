@@ -145,17 +145,17 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// Decodes a text file. Besides plain UTF-8, it accepts UTF-8 and UTF-16 with a byte order mark, which some editors and
-/// PowerShell write.
-pub(crate) fn text(bytes: &[u8]) -> Option<String> {
-    let from_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+/// Decodes a text file as UTF-8, or as its byte order mark says, which some editors and PowerShell write. Invalid bytes
+/// become [`char::REPLACEMENT_CHARACTER`].
+pub(crate) fn text(bytes: &[u8]) -> String {
+    let (text, encoding, _) = encoding_rs::UTF_8.decode(bytes);
+    let mut text = text.into_owned();
+
+    // `echo >> FILE` appends a single byte. In UTF-16 that is half a character, and no part of the text.
+    if encoding != encoding_rs::UTF_8 && !bytes.len().is_multiple_of(2) {
+        text.pop();
     }
+    text
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Loads the trusted certificate authorities, and builds HTTP clients that use them.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -25,13 +24,13 @@ impl TrustedCertificates {
     /// Mozilla's if the system has none.
     pub(super) fn load(bundle: Option<&str>) -> anyhow::Result<Self> {
         let Some(path) = bundle else {
-            return Self::of(&system_certificates(), "of this system").or_else(|_| {
+            return Self::of(&rustls_native_certs::load_native_certs().certs, "of this system").or_else(|_| {
                 Self::of(webpki_root_certs::TLS_SERVER_ROOT_CERTS, "built in, since this system has none")
             });
         };
 
         let read = || {
-            let text = input::text(&std::fs::read(path)?).unwrap_or_default();
+            let text = input::text(&std::fs::read(path)?);
             let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
             Self::of(&certificates, &format!("of {path}"))
         };
@@ -71,54 +70,5 @@ impl TrustedCertificates {
             connector.set_proxy_config(Some(proxy.clone()));
             connector.build()
         }))
-    }
-}
-
-fn system_certificates() -> Vec<CertificateDer<'static>> {
-    let is_overridden = ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().any(|name| std::env::var_os(name).is_some());
-    let may_use_debian_layout = !is_overridden && !Path::new("/etc/pki").exists();
-    if may_use_debian_layout && let Some(certificates) = read_bundle_and_additions(Path::new("/etc/ssl/certs")) {
-        return certificates;
-    }
-    rustls_native_certs::load_native_certs().certs
-}
-
-/// Reads the folder's bundle, and the certificates that an operator has added beside it. `None` if there is no bundle.
-///
-/// Debian and Alpine have each authority twice in this folder: in the bundle, and as a link to a file of its own. The
-/// links are skipped, because reading those 150 files would take most of the time of a short command.
-fn read_bundle_and_additions(folder: &Path) -> Option<Vec<CertificateDer<'static>>> {
-    if !folder.join("ca-certificates.crt").is_file() {
-        return None;
-    }
-
-    let is_repeated = |file: &Path| {
-        let is_alias = |target: &Path| target.parent() == Some(Path::new(""));
-        file.read_link().is_ok_and(|target| target.starts_with("/usr/share/ca-certificates") || is_alias(&target))
-    };
-    let files = folder.read_dir().ok()?.flatten().map(|entry| entry.path()).filter(|file| !is_repeated(file));
-    Some(files.flat_map(|file| rustls_native_certs::load_certs_from_paths(Some(&file), None).certs).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    #[test]
-    fn authorities_beside_the_bundle_are_read_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let elsewhere = tempfile::NamedTempFile::new().unwrap();
-        let authority = || rcgen::generate_simple_self_signed(["test".to_owned()]).unwrap().cert.pem();
-
-        std::fs::write(folder.path().join("mounted.pem"), authority()).unwrap();
-        assert!(read_bundle_and_additions(folder.path()).is_none(), "without a bundle, every file counts");
-
-        std::fs::write(folder.path().join("ca-certificates.crt"), authority() + &authority()).unwrap();
-        std::fs::write(&elsewhere, authority()).unwrap();
-        symlink(elsewhere.path(), folder.path().join("linked.pem")).unwrap();
-        symlink("mounted.pem", folder.path().join("1a2b3c4d.0")).unwrap();
-        assert_eq!(read_bundle_and_additions(folder.path()).unwrap().len(), 4);
     }
 }

@@ -287,6 +287,32 @@ fn digest_follows_meaning_and_not_spelling() {
     }
 }
 
+#[test]
+fn crontab_loads_in_each_encoding_with_each_line_end() {
+    let text = "A=ä\n#: retry=1\n0 2 * * * echo 東京\n";
+    let digest = valid(text).digest;
+
+    for line_end in ["\n", "\r\n", "\r"] {
+        let marked = format!("\u{feff}{}", text.replace('\n', line_end));
+        let little_endian: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big_endian: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let after_echo = [&little_endian[..], b"\n"].concat();
+
+        for bytes in [marked.into_bytes(), little_endian, big_endian, after_echo] {
+            let crontab = load(&[], bytes.clone());
+            assert_eq!(crontab.errors, [], "{bytes:?}");
+            assert_eq!(crontab.digest, digest, "{bytes:?}");
+        }
+    }
+}
+
+#[test]
+fn command_that_ends_in_an_invalid_byte_is_refused() {
+    for bytes in [&b"@daily echo caf\xe9"[..], b"@daily  echo caf\xe9"] {
+        assert_eq!(load(&[], bytes.to_vec()).errors.len(), 1, "{bytes:?}");
+    }
+}
+
 /// Fuzzes the parser. Every line must be either parsed or refused, and a job's description as `--dry-run` shows it must
 /// parse to the same job.
 #[test]

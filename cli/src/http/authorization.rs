@@ -90,7 +90,8 @@ fn has_trusted_host(headers: &HeaderMap) -> bool {
 /// Reads the API token from `file`, and trims the white space around it.
 async fn read_token(file: &Path) -> anyhow::Result<String> {
     let bytes = tokio::fs::read(file).await.with_context(|| format!("can't read {}", file.display()))?;
-    let text = crate::input::text(&bytes).with_context(|| format!("{} is not text", file.display()))?;
+    let text = crate::input::text(&bytes);
+    ensure!(!text.contains(char::REPLACEMENT_CHARACTER), "{} is not text", file.display());
     let token = text.trim().to_owned();
     ensure!(!token.is_empty(), "{} has no token", file.display());
     Ok(token)

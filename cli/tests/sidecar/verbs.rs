@@ -36,6 +36,7 @@ fn verbs_need_the_token() {
         ("UTF-8", &b"\xef\xbb\xbfab\r\n"[..]),
         ("UTF-16LE", b"\xff\xfea\0b\0\r\0\n\0"),
         ("UTF-16BE", b"\xfe\xff\0a\0b"),
+        ("UTF-16LE, after `echo >> FILE`", b"\xff\xfea\0b\0\n"),
     ] {
         let _case = case!(encoding);
         std::fs::write(&token_file, content).unwrap();
