@@ -72,8 +72,8 @@ pub enum FailureKind {
     Failed,
     /// The last attempt of a run has exceeded its [timeout](super::Job::timeout).
     TimedOut,
-    /// The end of a term has stopped a run that may not be repeated, or
-    /// [work that a run left in the background](super::Run::linger) was stopped.
+    /// The end of a term has stopped a run that may not be repeated, or work that a command left in the background
+    /// was stopped.
     Interrupted,
     /// Occurrences were too late, or were due while the job still ran.
     Missed,

@@ -250,6 +250,7 @@ impl Job {
     /// If such a job is removed without a replacement, its runs in progress delay new jobs for up to ten minutes,
     /// because any new job may be the same work. If the job is added again, it starts like a new job, and does not
     /// catch up.
+    #[doc(hidden)]
     pub fn derived_name(mut self) -> Self {
         self.has_derived_name = true;
         self

@@ -68,6 +68,7 @@ impl JobSet {
 
     /// Sets the digest, a label of up to 128 bytes for this version of the jobs. The leader stores its digest, so a
     /// follower can [read it](super::ScheduleAdmin::summary) and notice that its own jobs differ.
+    #[doc(hidden)]
     pub fn digest(mut self, digest: impl Into<String>) -> Self {
         self.digest = Some(digest.into());
         self

@@ -16,8 +16,7 @@ use crate::error::Error;
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct ScheduleSummary {
-    /// The [digest](super::JobSet::digest) of the latest leader's jobs: the label that the application gave this
-    /// version of the jobs, if any.
+    /// The digest of the latest leader's crontab, if the command line runs the jobs.
     pub digest: Option<String>,
     /// The names of the latest leader's jobs, sorted.
     pub jobs: Vec<String>,
@@ -119,10 +118,10 @@ pub struct PauseStatus {
     /// Whether a leader has seen the pause. Until then, the leader may still start runs.
     pub is_confirmed: bool,
     /// The name of the job that the operator paused, if this job has inherited the pause because a leader
-    /// [guessed](super::Job::derived_name) that this job is the paused job under a new name. Pause this job to confirm
+    /// guessed that this unnamed line of a crontab is the paused job after an edit. Pause this job to confirm
     /// the guess, or resume it.
     pub inherited_from: Option<String>,
-    /// Whether the job had a [name derived from its work](super::Job::derived_name) when it was paused, and has since
+    /// Whether the job was an unnamed line of a crontab when it was paused, and has since
     /// been removed or given another schedule. The pause may then miss the intended work, or stop other work. Pause the
     /// job again, or resume it.
     pub is_outdated: bool,
@@ -143,7 +142,7 @@ pub struct RunStatus {
     /// Whether the run is still open, or how it has ended.
     pub state: RunState,
     /// Why the run has [failed](RunState::Failed), in up to 160 characters. It may also say that an operator cancelled
-    /// the run, or that [work that it left in the background](super::Run::linger) was stopped.
+    /// the run, or that work that its command left in the background was stopped.
     pub reason: Option<String>,
     /// The fencing token of the run's leader, while the run is [running](RunState::Running). If a later term has begun,
     /// the run was interrupted.
@@ -165,7 +164,7 @@ pub enum RunState {
     Failed,
     /// A newer run has replaced this run, or an operator has cancelled it.
     Cancelled,
-    /// The run's leader has crashed or lost its lease, or the run's [background work](super::Run::linger) was stopped.
+    /// The run's leader has crashed or lost its lease, or the background work of its command was stopped.
     /// An outage can also keep a success from being stored. Whether the run had an effect is unknown.
     Interrupted,
 }

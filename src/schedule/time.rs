@@ -18,6 +18,7 @@ pub(super) fn system_time(at: Timestamp) -> SystemTime {
 /// # Errors
 ///
 /// [`ErrorKind::InvalidInput`] for an unknown zone, and for a time that is not a valid date.
+#[doc(hidden)]
 pub fn utc_offset(zone: &str, time: SystemTime) -> Result<i32, Error> {
     let invalid = |why: String| Error::new(ErrorKind::InvalidInput, why);
     let time = Timestamp::try_from(time).map_err(|_| invalid("a time that is no date has no offset".to_owned()))?;

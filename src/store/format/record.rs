@@ -200,12 +200,14 @@ impl LockRecord {
 
     /// Whether this is the record of a schedule or of one of its jobs. It looks like a released lock, but can't be
     /// acquired.
+    #[doc(hidden)]
     pub fn is_of_schedule(&self) -> bool {
         self.is_of_schedule
     }
 
     /// Whether this is the map of a group of shards, or a checkpoint. It looks like a released lock, but can't be
     /// acquired.
+    #[doc(hidden)]
     pub fn is_of_shards(&self) -> bool {
         let key = self.key.partition();
         let is_map = key.ends_with("#shards") && self.attributes.contains_key(SHARD_MAP);
