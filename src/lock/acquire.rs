@@ -215,7 +215,7 @@ impl Acquire {
     /// extra wait.
     ///
     /// Safety does not depend on that wall clock: before a takeover, the call still watches the record for a whole
-    /// lease. If the clocks differ, or the holder is a third-party client or an older version, the call gives up only
+    /// lease. If the clocks differ, or the record lacks that time, as a third-party client's does, the call gives up only
     /// at the holder's next heartbeat. A dead holder whose clock was ahead may still look alive, for two leases at
     /// most.
     pub fn take_over_if_stale(mut self) -> Self {

@@ -86,8 +86,8 @@ pub struct JobStatus {
 pub struct FailureStatus {
     /// When the run ended.
     pub ended: SystemTime,
-    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that executed the run. Earlier
-    /// releases do not record the name.
+    /// The [candidate name](crate::ElectorBuilder::candidate_name) of the process that executed the run. A record
+    /// may lack the name.
     pub host: Option<String>,
     /// The first characters of the run's error, or `interrupted`.
     pub reason: Option<String>,
@@ -101,7 +101,7 @@ pub struct MissedStatus {
     pub reason: &'static str,
     /// How many occurrences were missed for this reason since the job was created.
     pub number: u64,
-    /// When the latest of these occurrences was due. Earlier releases do not record this time.
+    /// When the latest of these occurrences was due. A record may lack this time.
     pub latest: Option<SystemTime>,
 }
 
@@ -290,7 +290,7 @@ impl FailureStatus {
             return Some(Self { ended: system_time(ended), host, reason });
         }
 
-        // Earlier releases do not write `state.failed`, so look for a failure among the past runs.
+        // A record may lack `state.failed`, so look for a failure among the past runs.
         let has_failed = |run: &PastRun| matches!(run.outcome, RunOutcome::Failed | RunOutcome::Interrupted);
         let (run, mut reason) = state.past_with_reasons().filter(|(run, _)| has_failed(run)).last()?;
         if reason.is_none() && run.outcome == RunOutcome::Interrupted {

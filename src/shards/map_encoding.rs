@@ -42,12 +42,12 @@ struct MapJson {
     names: Option<Vec<Arc<str>>>,
     members: Vec<MemberJson>,
     owners: String,
-    /// Release 894a76c ignores `crashes` and `history`, and drops them when it writes the map.
+    /// A stored map may lack `crashes` and `history`.
     #[serde(skip_serializing_if = "Option::is_none")]
     crashes: Option<(u32, u64, u64, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<String>,
-    /// Release c69a586 ignores this field, and drops it when it writes the map.
+    /// A stored map may lack this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     saves: bool,
 }

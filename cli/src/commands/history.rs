@@ -25,7 +25,7 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
     let liveness = read.liveness();
     let past_terms = locks.past_terms(name).await?;
 
-    // The record of an election that an old release leads looks like that of a lock, but an election has a history.
+    // An election's record may lack the candidate name, and then looks like a lock's. But an election has a history.
     let is_lock = past_terms.len() <= 1 && RecordView::from_read(&read, name).is_lock;
     let terms = all_terms(&read, &past_terms);
 

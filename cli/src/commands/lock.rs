@@ -167,8 +167,8 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
 async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> anyhow::Result<AcquireOutcome> {
     let name = options.key.as_str();
 
-    // Check the key of `--once` before waiting, so that a process of an old release does not wait while a new release
-    // runs its migration. A failed read is ignored, because the key is checked again under the lock.
+    // Check the key of `--once` before waiting, so that a process whose key is done does not wait while another one
+    // runs a later migration. A failed read is ignored, because the key is checked again under the lock.
     if options.once.is_some()
         && let Some(record) = try_read(locks, name).await
         && options.has_succeeded_before(|| CompletedKeys::of_record(&record))?
@@ -279,7 +279,7 @@ fn holder_details(record: &LockRecord) -> String {
         details += &format!(", for {}", format_duration(Duration::from_millis(held_ms)));
     }
 
-    // Older releases record no time of their last write, so a missing time does not suggest a dead holder.
+    // A record may lack the time of its last write, so a missing time does not suggest a dead holder.
     let may_be_dead = record.pause().is_none()
         && record.written_at().is_some()
         && matches!(Liveness::of(record), Liveness::Unknown | Liveness::Silent);

@@ -49,7 +49,7 @@ impl Liveness {
     }
 
     /// Like [`of`](Self::of), for the verbs that change a record and print it without watching it. A holder that writes
-    /// no timestamp, as older releases do, counts as alive, because scripts expect these verbs to print `held` for it.
+    /// no timestamp, such as a third-party client, counts as alive, because its record says no more than `held`.
     pub(crate) fn after_change(record: &LockRecord) -> Self {
         match Self::of(record) {
             Self::Unknown if record.written_at().is_none() => Self::Alive,

@@ -185,7 +185,7 @@ impl Term {
         if lower_bound < MIN_USEFUL_ESTIMATE { "unknown".to_owned() } else { at_least(lower_bound) }
     }
 
-    /// The gap after the term. A tiny gap after a crash is left out, because older releases count it only from the
+    /// The gap after the term. A tiny gap after a crash is left out, because a stored term may end only at the
     /// moment at which the successor noticed the crash.
     pub(crate) fn known_gap(&self) -> Option<Duration> {
         self.gap.filter(|gap| !self.ends_at_last_heartbeat() || *gap >= MIN_USEFUL_ESTIMATE)
@@ -220,7 +220,7 @@ impl Term {
             self.ended_ago = Some(self.seen_alive_ago.unwrap_or(self.began_ago).min(self.began_ago));
             self.is_end_known = true;
         }
-        // Older releases record the time at which the successor noticed a crash. The work ended before that.
+        // A stored term may end at the time at which the successor noticed a crash. The work ended before that.
         if self.ends_at_last_heartbeat() {
             self.ended_ago = self.ended_ago.max(Some(last_heartbeat_ago.min(self.began_ago)));
         }

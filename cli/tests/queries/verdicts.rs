@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::{column, put_java_heartbeat, put_past_terms, run_terms, start_two_shards};
 use crate::viewer::Viewer;
 
-/// Values of `recordVersionNumber` that are no evidence of a recent heartbeat. Older versions of the program write
+/// Values of `recordVersionNumber` that are no evidence of a recent heartbeat. Stored records may have
 /// values without a timestamp.
 const VERSION_WITHOUT_TIME: &str = "0b6f3c52-1d0e-4c57-9a53-6f2f1b1f6f10";
 const VERSION_FROM_2020: &str = "016f5e66-e800-7000-8000-000000000000";

@@ -49,7 +49,7 @@ fn history_has_true_times_whatever_the_clocks_of_the_leaders() {
     assert_in_range("the seconds since the pause", Timestamp::now().duration_since(paused_at).as_secs().abs(), ..120);
 }
 
-/// Older versions of the program wrote timestamps from their local clocks, so a history's times can be out of order.
+/// A stored history may have timestamps from uncorrected clocks, so a history's times can be out of order.
 #[tokio::test]
 async fn history_is_ordered_by_token_and_has_no_times_that_contradict_each_other() {
     let remote = Remote::start();

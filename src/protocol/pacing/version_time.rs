@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::protocol::types::{ObservedRecord, Writer};
 
-/// The wall clock in the version of a record, as the time since 1970. `None` for a version without one, such as the
-/// random UUID of an older release.
+/// The wall clock in the version of a record, as the time since 1970. `None` for a version without one, such as a
+/// random UUID.
 pub(crate) fn written_at(record: &ObservedRecord) -> Option<Duration> {
     let text = record.version.as_str();
     let is_uuid_v7 = text.len() == 36 && text.get(13..15) == Some("-7");

@@ -114,8 +114,7 @@ pub(crate) enum DesiredState {
     Removed,
 }
 
-/// A shard's recent failures and crashes. Safety never depends on this data: members of release 894a76c drop it when
-/// they write the map.
+/// A shard's recent failures and crashes. Safety never depends on this data, which a stored map may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct FailureHistory {
     /// Whether the shard's work keeps failing on its current owner (G9).
@@ -124,7 +123,7 @@ pub(crate) struct FailureHistory {
     pub(crate) moves: u8,
     /// How many of the shard's owners have crashed recently, or [`POISON`](Self::POISON) (G13).
     pub(crate) strikes: u8,
-    /// Whether a poison shard has finished its quarantine and may run again. Members of release c69a586 drop this flag.
+    /// Whether a poison shard has finished its quarantine and may run again. A stored map may lack this flag.
     pub(crate) is_on_trial: bool,
 }
 
@@ -149,7 +148,7 @@ impl FailureHistory {
     }
 }
 
-/// The recent crashes of a group's members (G13). Like a [`FailureHistory`], it may be dropped by an older release.
+/// The recent crashes of a group's members (G13). Like a [`FailureHistory`], a stored map may lack it.
 ///
 /// Crashes are counted in *generations*, so that members that die together count once. A crash starts a new generation
 /// only if the crashed member joined during the current one.
@@ -204,7 +203,7 @@ pub(crate) struct GroupMap {
     pub(crate) members: Vec<MemberEntry>,
     pub(crate) crashes: Option<CrashHistory>,
     /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails
-    /// before its first save that saves are expected. Older releases may drop the flag.
+    /// before its first save that saves are expected. A stored map may lack the flag.
     pub(crate) saves: bool,
     /// The size of the encoded map, which determines how many capacity units a request consumes.
     pub(crate) bytes: usize,

@@ -37,7 +37,7 @@ impl LockRecord {
             (Use::Lock, Some(data)) if self.writer() == Writer::Ours => Some((Use::Election, data)),
             // The record of a third-party client does not show whether its data is a lock's or a leader's address.
             (Use::Lock, Some(_)) => None,
-            // After a lock, saved data can remain if the lock's holder was an older release, which does not restore it.
+            // A stored lock may still have saved data that its holder has not restored.
             (Use::Election, _) | (Use::Lock, None) => saved_data.map(|data| (Use::Lock, data.as_ref())),
         }
     }

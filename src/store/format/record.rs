@@ -111,8 +111,7 @@ impl LockRecord {
         self.is_released || self.unchanged_for >= self.expires_after
     }
 
-    /// When the holder last wrote the record. `None` if the holder is a third-party client, or uses an older version of
-    /// this crate.
+    /// When the holder last wrote the record. `None` if the record lacks that time, as a third-party client's does.
     ///
     /// The times in a record come from the writer's wall clock. If that clock is more than 2 s off, the writer corrects
     /// them with DynamoDB's time.

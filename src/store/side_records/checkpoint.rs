@@ -37,8 +37,8 @@ pub(crate) struct CheckpointWrite<'a> {
 pub(crate) struct StoredCheckpoint {
     pub(crate) fencing_token: u64,
     pub(crate) value: Option<Vec<u8>>,
-    /// When the value was saved, as the time since 1970. Release 894a76c neither sets nor removes this time, so it may
-    /// be missing or outdated.
+    /// When the value was saved, as the time since 1970. A stored checkpoint may lack this time, or have that of an
+    /// earlier value.
     pub(crate) saved_at: Option<Duration>,
 }
 

@@ -225,11 +225,11 @@ pub(super) async fn check_same_name(locks: &LockClient, name: &str, findings: &m
 
 /// Whether the record belongs to a lock and not to an election.
 ///
-/// A leader writes its candidate name into the record, and a lock holder does not. Third-party clients and leaders of
-/// this crate's first release write no such name either, so a lock must also have a timestamp that they don't write.
+/// A leader writes its candidate name into the record, and a lock holder does not. A record without any timestamp
+/// may lack that name although a leader wrote it, as for a third-party client. So a lock must also have a timestamp.
 fn is_lock(record: &LockRecord) -> bool {
-    let is_of_later_release = record.written_at().is_some() || record.ended_at().is_some();
-    record.candidate_name().is_none() && record.acquired_at().is_some() && is_of_later_release
+    let has_timestamp = record.written_at().is_some() || record.ended_at().is_some();
+    record.candidate_name().is_none() && record.acquired_at().is_some() && has_timestamp
 }
 
 /// Whether any slot of `name` has a lock record. `lock --slots` writes only the slots' keys, and never `name` itself.

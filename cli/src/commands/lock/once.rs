@@ -1,9 +1,8 @@
 //! Stores the keys for which the command of `lock --once` has succeeded.
 //!
-//! The lock's record has the keys in two places: in the lock's data, and as a *copy* in an additional attribute. Older
-//! versions read only the data. But the data is erased when an older version leads an election of the same name, and
-//! any program that takes the lock may overwrite it. Additional attributes survive both. A key counts as completed if
-//! it is in either place.
+//! The lock's record has the keys in two places: in the lock's data, and as a *copy* in an additional attribute. Any
+//! program that takes the lock may overwrite the data, whereas an additional attribute survives that. A stored record may
+//! lack either place, so a key counts as completed if it is in one of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -101,6 +101,6 @@ pub(super) fn why_ignored(record: &LockRecord) -> String {
     } else if record.candidate_name().is_none() {
         format!("{holder} holds a plain lock, and ignores the request: let its work finish, or stop that process")
     } else {
-        format!("{holder} ignores the request and keeps running, as older versions do: stop that process")
+        format!("{holder} ignores the request and keeps running: stop that process")
     }
 }
