@@ -17,11 +17,11 @@ mod lost_responses;
 mod observer;
 mod operator;
 mod recipes;
-mod released;
 mod schedule;
 mod setup;
 mod shards;
 mod store;
+mod stored;
 mod telemetry;
 
 use dynamo_elector_rig::checks;

@@ -64,7 +64,7 @@ fn keys_of_once_outlast_terms_locks_and_operators() {
         Use::Commands(&["lock NAME -- true", "lock NAME --slots 2 -- true", "unlock NAME --yes", "repair NAME --yes"]),
     ] {
         let place = Place::new();
-        std::fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/released/c69a586.db"), place.file()).unwrap();
+        std::fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/stored/c69a586.db"), place.file()).unwrap();
 
         for round in 1..=2 {
             let _case = case!(usage, round);

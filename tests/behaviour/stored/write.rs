@@ -1,8 +1,8 @@
-//! Writes one record of each kind. The files in `tests/data/released` come from this code, built against the release that
+//! Writes one record of each kind. The files in `tests/data/stored` come from this code, built against the release that
 //! names them, in simulated time. What is forgotten here stands for a crash.
 //!
 //! `records_are_written_with_all_released_fields` leaves the table for a new release in `target/tmp/released`.
-//! `cli/tests/data/released/add-commands` completes it.
+//! `cli/tests/data/stored/add-commands` completes it.
 
 use std::fs::File;
 use std::mem::forget;

@@ -90,7 +90,7 @@ fn continue_stored_crontab(release: &str) {
     let _case = case!(release);
     let place = stored_table(release);
     let folder = place.path();
-    place.write("crontab", include_str!("../../data/released/stored.crontab"));
+    place.write("crontab", include_str!("../../data/stored/stored.crontab"));
     let mut facts = Facts::default();
 
     facts.add_command(folder, "jobs crontab list");
@@ -146,7 +146,7 @@ fn continue_edited_crontab(release: &str) {
     let _case = case!(release);
     let place = stored_table(release);
     let folder = place.path();
-    place.write("crontab", include_str!("../../data/released/edited.crontab"));
+    place.write("crontab", include_str!("../../data/stored/edited.crontab"));
     place.write("go", "");
     let mut facts = Facts::default();
     facts.add_command(folder, "jobs crontab-edited list");

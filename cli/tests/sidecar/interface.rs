@@ -1,12 +1,11 @@
 //! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
 //!
 //! Each test runs `dynamo-elector` and describes its interface as a list of one-line facts, such as a flag's name or a
-//! JSON field's type. `cli/tests/data/released` has the lists of the [`RELEASES`]. For a new release, add the lists
+//! JSON field's type. `cli/tests/data/interface` has the lists of the [`RELEASES`]. For a new release, add the lists
 //! that the tests write to `target/tmp`, without the lines that depend on timing.
 
 mod clients;
 mod cron;
-mod locks;
 mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +19,7 @@ use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_un
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// The commits of the releases that include the command-line program, the oldest first. `tests/data/released` has a
+/// The commits of the releases that include the command-line program, the oldest first. `tests/data/stored` has a
 /// table that each release has written.
 const RELEASES: &[&str] = &[
     "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
@@ -28,7 +27,7 @@ const RELEASES: &[&str] = &[
 ];
 
 /// The release `first` and all later releases.
-fn releases_since(first: &str) -> &'static [&'static str] {
+pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
     let position = RELEASES.iter().position(|release| *release == first).unwrap();
     &RELEASES[position..]
 }
@@ -192,7 +191,7 @@ impl Facts {
 
 /// The folder with the interface descriptions and crontabs of earlier releases.
 fn released_data() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/interface")
 }
 
 /// Returns a command that runs `dynamo-elector` with JSON output on the table in `folder`.
@@ -210,9 +209,9 @@ fn json_output(folder: &Path, line: &str) -> Value {
 }
 
 /// A folder with a table that `release` has written, and with the script `variables`, which saves its environment.
-fn stored_table(release: &str) -> Place {
+pub(crate) fn stored_table(release: &str) -> Place {
     let place = Place::new();
-    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/data/released/{release}.db"));
+    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/data/stored/{release}.db"));
     std::fs::copy(table, place.file()).unwrap();
     place.write("variables", "env > $1.$$ && mv $1.$$ $1.env");
     place
@@ -252,7 +251,7 @@ fn released_flags_exist() {
     facts.assert_has_released("flags.txt");
 
     // The help of a subcommand leaves out some global flags, but the subcommand must accept them.
-    let released = include_str!("../data/released/flags.txt");
+    let released = include_str!("../data/interface/flags.txt");
     let global_flags = released.lines().filter(|line| line.starts_with("--") && !line.contains(' '));
     for flag in global_flags.filter(|flag| *flag != "--version") {
         let output = program().args(["status", flag]).output().unwrap();

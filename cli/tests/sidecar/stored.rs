@@ -1,5 +1,5 @@
 //! This build must understand the `--once` keys and the crash file of each release. The script
-//! `cli/tests/data/released/add-commands` has created them with the release's binary.
+//! `cli/tests/data/stored/add-commands` has created them with the release's binary.
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use dynamo_elector_rig::checks::{assert_contains, case};
 use tempfile::NamedTempFile;
 
-use super::{releases_since, stored_table};
+use crate::interface::{releases_since, stored_table};
 
 /// The first release with `--once` and `--crash-file`.
 const FIRST_RELEASE: &str = "c69a586";
@@ -61,7 +61,7 @@ fn stored_crash_file_releases_its_lease() {
 fn restore_crash_file(release: &str) -> NamedTempFile {
     const MARK_OFFSET: usize = 32 * 1024;
     const IDENTITY_WORD: usize = 2;
-    let stored_path = format!("{}/../tests/data/released/{release}.crash", env!("CARGO_MANIFEST_DIR"));
+    let stored_path = format!("{}/../tests/data/stored/{release}.crash", env!("CARGO_MANIFEST_DIR"));
     let stored = std::fs::read(stored_path).unwrap();
     let (slots, mark) = stored.split_at(MARK_OFFSET);
 

@@ -1,4 +1,4 @@
-//! The files of `tests/data/released`, which earlier releases have written.
+//! The files of `tests/data/stored`, which earlier releases have written.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,7 +21,7 @@ const RELEASES: [&str; 18] = [
 ];
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/stored").join(name)
 }
 
 /// Opens a copy of the file of a release.
