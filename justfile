@@ -28,7 +28,7 @@ pictures:
 interop:
     .ci/interop
 
-# Lets processes of a release and of this tree replace each other. COMMIT is the last release by default.
+# Lets processes of a release and of this tree replace each other. COMMIT is the baseline by default.
 rollout $COMMIT="":
     cargo test --no-run --test rollout
     RELEASED_PROGRAM="$(.ci/released-program "$COMMIT")" cargo test --test rollout
@@ -67,10 +67,16 @@ msrv:
     rustup toolchain install "$version" --profile minimal
     cargo "+$version" check --package dynamo-elector --all-features --locked
 
-# Compares the public API with the last release by cargo-semver-checks. It also knows which additions break programs.
+# An intended break is a commit that removes a line from docs/public-api.txt.
+# Compares the public API with the last intended break, or else with the baseline. It also knows which additions break programs.
 semver:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    baseline="$(cat .ci/baseline)"
+    last_break="$(git log --format=%H --numstat "$baseline..HEAD" -- docs/public-api.txt |
+      awk 'NF == 1 { commit = $1 } NF == 3 && $2 > 0 && !found { found = commit } END { print found }')"
     rustup run "$(.ci/toolchain)" "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector \
-      --all-features --baseline-rev 124c7cb1 --release-type minor
+      --all-features --baseline-rev "${last_break:-$baseline}" --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.
 release-check $VERSION:

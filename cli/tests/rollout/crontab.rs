@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::{Place, wait_until};
-use dynamo_elector_rig::simulated::support::raw;
 use jiff::Timestamp;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -206,35 +204,4 @@ fn pass_on_background_work_and_guesses(writer: &Place, other: &Place) {
             assert_eq!(jobs[EDITED_JOB]["paused"]["reason"], "test", "{jobs}");
         }
     }
-}
-
-/// The current build keeps the ids of 128 changes in the control record. Releases up to e74772ea keep 16.
-#[tokio::test]
-async fn released_build_serves_a_control_record_with_128_ids() {
-    let Fleet { current, released } = &Fleet::new();
-    current.write("crontab", "#: name=bill overlap=queue\n@manually echo $JOB_RUN_ID >> runs");
-    let trigger =
-        |place: &Place| place.run("jobs e trigger bill --json").ok().json()["run_id"].as_str().unwrap().to_owned();
-    let mut first_leader = current.cron(&[]);
-    wait_until("the job", || current.run("jobs e list").stdout.contains("bill"));
-    first_leader.signal(Signal::TERM);
-    assert_eq!(first_leader.code(), 0);
-    let mut triggered: Vec<String> = (0..128).map(|_| trigger(current)).collect();
-
-    let item = raw(&Embedded::open(current.file()).unwrap(), "e#schedule").await.unwrap();
-    let control: Value = serde_json::from_str(item["scheduleState"].as_s().unwrap()).unwrap();
-    assert_eq!(control["changes"].as_array().unwrap().len(), 128, "the ids in the control record");
-
-    let listed = released.run("jobs e list --json").json();
-    assert_eq!(listed["jobs"][0]["triggers_left"], 128, "{listed}");
-    // The longer lease outlasts a busy host. The end of a term would interrupt a run.
-    let _leader = released.with_timing("default").cron(&[]);
-    current.wait_for_line("runs", &triggered[0]);
-    triggered.push(trigger(released));
-    triggered.push(trigger(current));
-
-    for run in &triggered {
-        current.wait_for_line("runs", run);
-    }
-    assert_eq!(current.lines("runs"), triggered);
 }

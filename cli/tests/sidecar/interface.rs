@@ -1,8 +1,9 @@
-//! Commands, flags, variables, routes, JSON fields and metrics of the last release still work.
+//! Commands, flags, variables, routes, JSON fields and metrics of the baseline, which `.ci/baseline` names, still work.
 //!
 //! Each test runs `dynamo-elector` and describes its interface as a list of one-line facts, such as a flag's name or a
-//! JSON field's type. `cli/tests/data/interface` has the lists of the [`RELEASES`]. For a new release, add the lists
-//! that the tests write to `target/tmp`, without the lines that depend on timing.
+//! JSON field's type. `cli/tests/data/interface` has the baseline's lists, and `breaks.txt` there names each line that is
+//! broken on purpose. For a new baseline, take the lists that the tests write to `target/tmp`, without the lines that depend
+//! on timing, and empty `breaks.txt`.
 
 mod clients;
 mod cron;
@@ -16,21 +17,9 @@ use std::process::{Command, Stdio};
 
 use dynamo_elector_rig::checks::assert_lacks;
 use dynamo_elector_rig::cli::{Place, Running, Server, program, wait_for, wait_until};
+use dynamo_elector_rig::stored::fixture;
 use rustix::process::Signal;
 use serde_json::Value;
-
-/// The commits of the releases that include the command-line program, the oldest first. `tests/data/stored` has a
-/// table that each release has written.
-const RELEASES: &[&str] = &[
-    "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
-];
-
-/// The release `first` and all later releases.
-pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
-    let position = RELEASES.iter().position(|release| *release == first).unwrap();
-    &RELEASES[position..]
-}
 
 /// This build's public interface as a test has observed it, with one line per flag, JSON field, metric and so on.
 #[derive(Default)]
@@ -156,22 +145,30 @@ impl Facts {
         }
     }
 
-    /// Checks that this build still has everything in the file `list`, which describes the interface of earlier
-    /// releases. Also saves this build's version of that file for the next release.
+    /// Checks that this build has everything in the baseline's file `list`, except for exactly the intended breaks. Also
+    /// saves this build's version of that file for the next baseline.
     #[track_caller]
-    fn assert_has_released(&self, list: &str) {
+    fn assert_has_baseline(&self, list: &str) {
         self.save(list);
 
-        let released = std::fs::read_to_string(released_data().join(list)).unwrap();
-        assert!(!released.is_empty(), "the released list {list} is empty");
-        let missing: Vec<&str> = released.lines().filter(|fact| !self.has(fact)).collect();
-        assert!(missing.is_empty(), "released in {list}, and now gone or changed: {missing:#?}");
+        let baseline = std::fs::read_to_string(interface_data().join(list)).unwrap();
+        assert!(!baseline.is_empty(), "the baseline's list {list} is empty");
+        let missing: BTreeSet<&str> = baseline.lines().filter(|fact| !self.has(fact)).collect();
+
+        let breaks = std::fs::read_to_string(interface_data().join("breaks.txt")).unwrap();
+        let prefix = format!("{list}: ");
+        let intended: BTreeSet<&str> = breaks.lines().filter_map(|line| line.strip_prefix(&prefix)).collect();
+
+        let accidental = &missing - &intended;
+        assert!(accidental.is_empty(), "gone or changed in {list}, and not named in breaks.txt: {accidental:#?}");
+        let unbroken = &intended - &missing;
+        assert!(unbroken.is_empty(), "named in breaks.txt for {list}, and not broken: {unbroken:#?}");
     }
 
-    /// Whether this build still has `released`, such as a flag or JSON field of an earlier release. A field that was
+    /// Whether this build still has `wanted`, such as a flag or JSON field of the baseline. A field that was
     /// `null` may now have any value, so a line also matches if it appends a type, a field or an array element.
-    fn has(&self, released: &str) -> bool {
-        let mut continuations = self.0.iter().filter_map(|fact| fact.strip_prefix(released));
+    fn has(&self, wanted: &str) -> bool {
+        let mut continuations = self.0.iter().filter_map(|fact| fact.strip_prefix(wanted));
         continuations.any(|rest| rest.is_empty() || rest.starts_with([' ', '.', '[']))
     }
 
@@ -189,8 +186,8 @@ impl Facts {
     }
 }
 
-/// The folder with the interface descriptions and crontabs of earlier releases.
-fn released_data() -> PathBuf {
+/// The folder with the baseline's lists and its crontab.
+fn interface_data() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/interface")
 }
 
@@ -208,11 +205,10 @@ fn json_output(folder: &Path, line: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}, {output:?}"))
 }
 
-/// A folder with a table that `release` has written, and with the script `variables`, which saves its environment.
-pub(crate) fn stored_table(release: &str) -> Place {
+/// A folder with a table that `commit` has written, and with the script `variables`, which saves its environment.
+pub(crate) fn stored_table(commit: &str) -> Place {
     let place = Place::new();
-    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/data/stored/{release}.db"));
-    std::fs::copy(table, place.file()).unwrap();
+    std::fs::copy(fixture(&format!("{commit}.db")), place.file()).unwrap();
     place.write("variables", "env > $1.$$ && mv $1.$$ $1.env");
     place
 }
@@ -248,7 +244,7 @@ fn start_server(folder: &Path, mut command: Command) -> (Running, Server) {
 fn released_flags_exist() {
     let mut facts = Facts::default();
     facts.add_help("");
-    facts.assert_has_released("flags.txt");
+    facts.assert_has_baseline("flags.txt");
 
     // The help of a subcommand leaves out some global flags, but the subcommand must accept them.
     let released = include_str!("../data/interface/flags.txt");
@@ -261,7 +257,7 @@ fn released_flags_exist() {
 
 #[test]
 #[ignore = "long: the gate runs it"]
-fn released_commands_work_on_released_data() {
+fn released_commands_work_on_stored_data() {
     let place = stored_table("1c65297");
     let _holders = start_living_holders(&place);
     let mut facts = Facts::default();
@@ -303,7 +299,7 @@ fn released_commands_work_on_released_data() {
         }
     }
 
-    facts.assert_has_released("commands.txt");
+    facts.assert_has_baseline("commands.txt");
 }
 
 #[test]
@@ -322,7 +318,7 @@ fn dead_leader_is_shown_and_unlocked_as_released() {
         facts.add_command(place.path(), line);
     }
 
-    facts.assert_has_released("dead.txt");
+    facts.assert_has_baseline("dead.txt");
 }
 
 #[test]
@@ -361,7 +357,7 @@ fn hooks_get_released_variables() {
         }
     }
 
-    facts.assert_has_released("hooks.txt");
+    facts.assert_has_baseline("hooks.txt");
 }
 
 #[test]
@@ -418,5 +414,5 @@ fn released_routes_work() {
         wait_until(path, || two.server.post(path).status == 202);
     }
 
-    facts.assert_has_released("routes.txt");
+    facts.assert_has_baseline("routes.txt");
 }

@@ -1,30 +1,31 @@
-//! This build must understand the `--once` keys and the crash file of each release. The script
-//! `cli/tests/data/stored/add-commands` has created them with the release's binary.
+//! This build must understand the `--once` keys and the crash file of each stored commit. The script
+//! `cli/tests/data/stored/add-commands` has created them with that commit's binary.
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::stored::{commits_since, fixture};
 use tempfile::NamedTempFile;
 
-use crate::interface::{releases_since, stored_table};
+use crate::interface::stored_table;
 
-/// The first release with `--once` and `--crash-file`.
-const FIRST_RELEASE: &str = "c69a586";
+/// The first commit with `--once` and `--crash-file`.
+const FIRST_COMMIT: &str = "c69a586";
 
-/// Each release has left a table in which `lock --once` succeeded for the first two of `keys`, and failed for the key
+/// Each commit has left a table in which `lock --once` succeeded for the first two of `keys`, and failed for the key
 /// `failed`.
 #[test]
 fn stored_keys_of_once_hold() {
     let keys = ["v41", r#"v42 "ä""#, "failed", "v43"];
-    for release in releases_since(FIRST_RELEASE) {
-        let place = stored_table(release);
+    for commit in commits_since(FIRST_COMMIT) {
+        let place = stored_table(commit);
 
         for key in keys.repeat(2) {
             place.run(&["lock", "command/migrate", "--once", key, "--", "sh", "-c", "echo $0 >> runs", key]).ok();
         }
 
-        assert_eq!(place.lines("runs"), ["failed", "v43"], "release {release}");
+        assert_eq!(place.lines("runs"), ["failed", "v43"], "commit {commit}");
     }
 }
 
@@ -41,10 +42,10 @@ fn stored_keys_of_once_outlast_an_election() {
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crash_file_releases_its_lease() {
-    for release in releases_since(FIRST_RELEASE) {
-        let _case = case!(release);
-        let place = stored_table(release);
-        let crash_file = restore_crash_file(release);
+    for commit in commits_since(FIRST_COMMIT) {
+        let _case = case!(commit);
+        let place = stored_table(commit);
+        let crash_file = restore_crash_file(commit);
         // The lease lasts an hour, so the next process can lead during the test only if it releases that lease.
         assert_contains(place.run("status command/crashed --json").stdout, r#""lease_ms":3600000"#);
 
@@ -56,13 +57,12 @@ fn stored_crash_file_releases_its_lease() {
     }
 }
 
-/// Copies the crash file that a release has written. The file's trailer contains the boot ID and the file's inode, so
+/// Copies the crash file that a commit has written. The file's trailer contains the boot ID and the file's inode, so
 /// that a copy can't release a lease. This function rewrites those two values to match the copy, and nothing else.
-fn restore_crash_file(release: &str) -> NamedTempFile {
+fn restore_crash_file(commit: &str) -> NamedTempFile {
     const MARK_OFFSET: usize = 32 * 1024;
     const IDENTITY_WORD: usize = 2;
-    let stored_path = format!("{}/../tests/data/stored/{release}.crash", env!("CARGO_MANIFEST_DIR"));
-    let stored = std::fs::read(stored_path).unwrap();
+    let stored = std::fs::read(fixture(&format!("{commit}.crash"))).unwrap();
     let (slots, mark) = stored.split_at(MARK_OFFSET);
 
     let mut copy = NamedTempFile::new_in("/dev/shm").unwrap();

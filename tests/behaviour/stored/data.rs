@@ -1,12 +1,12 @@
-//! The files of `tests/data/stored`, which earlier releases have written.
+//! The files of `tests/data/stored`, which earlier commits have written.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{RunState, Schedule, ScheduleAdmin};
 use dynamo_elector::{Elector, Embedded, EndReason, FencingTokens, LockClient, ReleaseOutcome};
+use dynamo_elector_rig::stored::{COMMITS, fixture};
 use futures::TryStreamExt;
 use serde_json::Value;
 
@@ -14,21 +14,11 @@ use super::write;
 use crate::schedule::Log;
 use crate::support::{delete, drop_after, sleep, text, within};
 
-/// 272a4cc6 also stands for 33b88ef6, which has the same code.
-const RELEASES: [&str; 18] = [
-    "9c778bd", "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
-];
-
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/stored").join(name)
-}
-
-/// Opens a copy of the file of a release.
-fn open(release: &str) -> (Embedded, tempfile::TempDir) {
+/// Opens a copy of the table of a commit.
+fn open(commit: &str) -> (Embedded, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("locks.db");
-    std::fs::write(&copy, std::fs::read(fixture(&format!("{release}.db"))).unwrap()).unwrap();
+    std::fs::write(&copy, std::fs::read(fixture(&format!("{commit}.db"))).unwrap()).unwrap();
     (Embedded::open(copy).unwrap(), folder)
 }
 
@@ -42,43 +32,43 @@ pub(super) async fn clients(items: Vec<Value>) -> (Embedded, LockClient, LockCli
     (engine, locks, fenced)
 }
 
-pub(super) async fn items_of(release: &str) -> Vec<Value> {
-    let (engine, _folder) = open(release);
+pub(super) async fn items_of(commit: &str) -> Vec<Value> {
+    let (engine, _folder) = open(commit);
     write::items(&engine).await
 }
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    let record_counts = [4, 7, 33, 56, 65, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69, 69];
-    for (release, records) in RELEASES.into_iter().zip(record_counts) {
-        let (engine, _folder) = open(release);
+    let record_counts = [4, 7, 33, 56, 65].into_iter().chain(std::iter::repeat(69));
+    for (commit, records) in COMMITS.iter().zip(record_counts) {
+        let (engine, _folder) = open(commit);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
         let listed: Vec<_> = locks.list().try_collect().await.unwrap();
         let own = listed.iter().filter(|record| !record.key().partition().starts_with("jobs#"));
-        assert_eq!(own.count(), records, "{release}: {listed:?}");
+        assert_eq!(own.count(), records, "{commit}: {listed:?}");
         let lock = locks.acquire("released").await.unwrap();
-        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (3, Some(b"kept".to_vec())), "{release}");
+        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (3, Some(b"kept".to_vec())), "{commit}");
         assert_eq!(lock.release().await.unwrap(), ReleaseOutcome::Released);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn leases_are_respected_and_tokens_rise() {
-    for release in RELEASES {
-        let (engine, locks, fenced) = clients(items_of(release).await).await;
-        assert!(drop_after(9_900, locks.acquire("held")).await.is_none(), "{release}");
+    for commit in COMMITS {
+        let (engine, locks, fenced) = clients(items_of(commit).await).await;
+        assert!(drop_after(9_900, locks.acquire("held")).await.is_none(), "{commit}");
         let lock = within(1_000, locks.acquire("held")).await.unwrap();
-        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (2, Some(vec![0, 255])), "{release}");
+        assert_eq!((lock.fencing_token().unwrap(), lock.data()), (2, Some(vec![0, 255])), "{commit}");
         assert_eq!(lock.attributes()["team"], text("blue"));
 
         let record = locks.get("election").await.unwrap().unwrap();
         assert_eq!((record.owner(), record.data()), ("writer", Some(&b"10.0.0.1:80"[..])));
         let elector = Elector::builder(&locks, "election").build().unwrap();
-        assert_eq!(within(11_000, elector.campaign()).await.unwrap().fencing_token(), 4, "{release}");
+        assert_eq!(within(11_000, elector.campaign()).await.unwrap().fencing_token(), 4, "{commit}");
 
         // Then only the fence record knows the token.
         delete(&engine, "fenced").await;
-        assert_eq!(within(20_000, fenced.acquire("fenced")).await.unwrap().fencing_token().unwrap(), 3, "{release}");
+        assert_eq!(within(20_000, fenced.acquire("fenced")).await.unwrap().fencing_token().unwrap(), 3, "{commit}");
     }
 }
 
@@ -253,8 +243,8 @@ async fn pauses_keep_the_timetables_of_their_jobs() {
     assert_eq!(pauses, expected);
 }
 
-async fn stored_item(release: &str, key: &str) -> Value {
-    items_of(release).await.into_iter().find(|item| item["key"]["S"] == key).unwrap()
+async fn stored_item(commit: &str, key: &str) -> Value {
+    items_of(commit).await.into_iter().find(|item| item["key"]["S"] == key).unwrap()
 }
 
 /// The key of an item, without the number of a slot, which is no part of the format.
@@ -279,10 +269,10 @@ fn describe(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
-/// In a rolling deploy, earlier releases read what this one writes.
+/// No field of a stored table is lost, so that the baseline can read what this build writes during a rollout.
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
-async fn records_are_written_with_all_released_fields() {
+async fn records_are_written_with_all_stored_fields() {
     let fields = |items: Vec<Value>| {
         let mut found = BTreeSet::new();
         // `shards.rs` compares the maps, and the tests of the command line the records that it has written.
@@ -304,8 +294,8 @@ async fn records_are_written_with_all_released_fields() {
     items.extend(write::cared_schedule().await);
     write::save(items.clone());
     let today = fields(items);
-    for release in RELEASES {
-        let missing = &fields(items_of(release).await) - &today;
-        assert!(missing.is_empty(), "{release} wrote {missing:#?}");
+    for commit in COMMITS {
+        let missing = &fields(items_of(commit).await) - &today;
+        assert!(missing.is_empty(), "{commit} wrote {missing:#?}");
     }
 }

@@ -1,4 +1,4 @@
-//! What earlier releases have promised: their programs work, and their data opens whole.
+//! Stored data of every build opens whole.
 
 mod data;
 mod shards;

@@ -1,8 +1,9 @@
-//! The groups of shards that releases have written: see `write::shards` and `write::troubled_shards`.
+//! The groups of shards in the stored tables: see `write::shards` and `write::troubled_shards`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dynamo_elector::shards::{Shard, ShardAdmin, Shards};
+use dynamo_elector_rig::stored::commits_since;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -10,14 +11,9 @@ use super::data::{clients, items_of, kind_of};
 use super::write;
 use crate::support::{drop_after, within};
 
-const RELEASES: [&str; 16] = [
-    "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f", "1bb7a936",
-    "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
-];
-
 /// A line for each group, member and shard.
-async fn describe(release: &str, groups: &[&str]) -> Vec<String> {
-    let (_, locks, _) = clients(items_of(release).await).await;
+async fn describe(commit: &str, groups: &[&str]) -> Vec<String> {
+    let (_, locks, _) = clients(items_of(commit).await).await;
     let mut lines = Vec::new();
     for group in groups.iter().copied() {
         let admin = ShardAdmin::new(&locks, group).unwrap();
@@ -120,10 +116,10 @@ async fn notes_of_trouble_are_read() {
 async fn shards_go_on_from_their_checkpoints() {
     let groups = [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])];
     let troubled = ["crashing", "limited"].map(|group| (group, &["0", "1", "2", "3"][..]));
-    let troubled = RELEASES[1..].iter().flat_map(|release| troubled.map(|group| (*release, group)));
-    let plain = RELEASES.into_iter().flat_map(|release| groups.map(|group| (release, group)));
-    for (release, (group, running)) in plain.chain(troubled) {
-        let (_, locks, _) = clients(items_of(release).await).await;
+    let troubled = commits_since("c69a586").iter().flat_map(|commit| troubled.map(|group| (*commit, group)));
+    let plain = commits_since("894a76c").iter().flat_map(|commit| groups.map(|group| (*commit, group)));
+    for (commit, (group, running)) in plain.chain(troubled) {
+        let (_, locks, _) = clients(items_of(commit).await).await;
         let admin = ShardAdmin::new(&locks, group).unwrap();
         let stored = admin.map().await.unwrap();
         let member = Shards::builder(&locks, group);
@@ -173,11 +169,12 @@ fn maps(items: &[Value]) -> BTreeMap<String, Value> {
     items.iter().filter_map(map).collect()
 }
 
-/// In a rolling deploy, earlier releases read what this one writes.
+/// During a rollout, the baseline reads what this build writes.
 #[tokio::test(start_paused = true)]
-async fn maps_are_written_as_released() {
-    for (release, groups) in RELEASES.into_iter().zip([3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5]) {
-        let stored = items_of(release).await;
+async fn maps_are_written_as_stored() {
+    let group_counts = [3].into_iter().chain(std::iter::repeat(5));
+    for (commit, groups) in commits_since("894a76c").iter().zip(group_counts) {
+        let stored = items_of(commit).await;
         let (engine, locks, _) = clients(stored.clone()).await;
         assert_eq!(maps(&stored).len(), groups);
         for (key, _) in maps(&stored) {
@@ -187,13 +184,13 @@ async fn maps_are_written_as_released() {
             admin.delete_checkpoint("absent").await.unwrap();
             assert!(admin.map().await.unwrap().revision() > revision);
         }
-        assert_eq!(maps(&write::items(&engine).await), maps(&stored), "{release}");
+        assert_eq!(maps(&write::items(&engine).await), maps(&stored), "{commit}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
-async fn slots_and_checkpoints_have_released_data() {
+async fn slots_and_checkpoints_have_stored_data() {
     let data = |items: Vec<Value>| -> BTreeSet<_> {
         let items = items.iter().map(|item| (kind_of(item), item["data"].to_string()));
         items.filter(|(kind, _)| kind.contains("#member#") || kind.contains("#shard#")).collect()
@@ -201,7 +198,7 @@ async fn slots_and_checkpoints_have_released_data() {
     let stored = data(items_of("894a76c").await);
     assert_eq!(stored.len(), 6 + 11);
     assert_eq!(data(write::shards().await), stored);
-    for release in RELEASES {
-        assert!(data(items_of(release).await).is_superset(&stored), "{release}");
+    for commit in commits_since("894a76c") {
+        assert!(data(items_of(commit).await).is_superset(&stored), "{commit}");
     }
 }

@@ -1,7 +1,7 @@
-//! Writes one record of each kind. The files in `tests/data/stored` come from this code, built against the release that
+//! Writes one record of each kind. The files in `tests/data/stored` come from this code, built against the commit that
 //! names them, in simulated time. What is forgotten here stands for a crash.
 //!
-//! `records_are_written_with_all_released_fields` leaves the table for a new release in `target/tmp/released`.
+//! `records_are_written_with_all_stored_fields` leaves the table for a new fixture in `target/tmp/stored`.
 //! `cli/tests/data/stored/add-commands` completes it.
 
 use std::fs::File;
@@ -36,7 +36,7 @@ pub(super) async fn put(engine: &Embedded, items: Vec<serde_json::Value>) {
 
 /// Writes the items to a new file in a folder of its own, where the engine keeps further files.
 pub(super) fn save(items: Vec<serde_json::Value>) {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("stored");
     _ = std::fs::remove_dir_all(&folder);
     std::fs::create_dir_all(&folder).unwrap();
     let save = async move {
@@ -48,7 +48,7 @@ pub(super) fn save(items: Vec<serde_json::Value>) {
     std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(save)).join().unwrap();
 }
 
-/// What 9c778bd has. `fenced` keeps its tokens in fence records.
+/// Locks and an election. `fenced` keeps its tokens in fence records.
 pub(super) async fn locks_and_elections(locks: &LockClient, fenced: &LockClient) {
     for _ in 0..2 {
         locks.acquire("released").data("kept").await.unwrap().release().await.unwrap();
@@ -71,7 +71,7 @@ pub(super) fn jobs() -> [Job; 4] {
     ]
 }
 
-/// What 1c65297 has added.
+/// Jobs, operators' instructions and a release file.
 pub(super) async fn jobs_and_instructions(locks: &LockClient, release_file: File) {
     let elector = Elector::builder(locks, "jobs").build().unwrap();
     let work = async |run: Run| match run.id() {
@@ -104,7 +104,7 @@ pub(super) async fn jobs_and_instructions(locks: &LockClient, release_file: File
     operator.hand_off("asked").await.unwrap();
 }
 
-/// What 894a76c has added: groups with members in each state, and shards with each mark. They have an engine of their
+/// Groups with members in each state, and shards with each mark. They have an engine of their
 /// own, since the jobs must not go on meanwhile.
 pub(super) async fn shards() -> Vec<serde_json::Value> {
     let engine = Embedded::in_memory().unwrap();
@@ -139,7 +139,7 @@ pub(super) async fn shards() -> Vec<serde_json::Value> {
     items(&engine).await
 }
 
-/// What c69a586 has added to groups: the notes of crashes and failures, and a member that has lowered its limit.
+/// Groups with notes of crashes and failures, and a member that has lowered its limit.
 pub(super) async fn troubled_shards() -> Vec<serde_json::Value> {
     let engine = Embedded::in_memory().unwrap();
     let join = async |seed, group: &str, name: &str| {
@@ -171,7 +171,7 @@ pub(super) fn cared_jobs(edited: &str) -> [Job; 3] {
     ]
 }
 
-/// What c69a586 has added to schedules: hosts and reasons, cancelled runs, and a job that has replaced another one.
+/// A schedule with hosts and reasons, cancelled runs, and a job that has replaced another one.
 pub(super) async fn cared_schedule() -> Vec<serde_json::Value> {
     let engine = Embedded::in_memory().unwrap();
     let locks = client(&engine, 40).build().await.unwrap();

@@ -23,3 +23,4 @@ pub mod peer;
 pub mod sdk;
 pub mod server;
 pub mod simulated;
+pub mod stored;

@@ -1,5 +1,5 @@
 //! The released HTTP paths and metrics of `serve --for-clients` still work. Users copy the source of the sidecar's
-//! client libraries into their projects, so old versions stay in use.
+//! client libraries into their projects, so the baseline stays in use.
 
 use dynamo_elector_rig::cli::{Place, Server, wait_until};
 
@@ -53,5 +53,5 @@ fn released_routes_for_clients_work() {
     wait_until("the expiry of the slot", || server.get("/metrics").body.contains(one_expiry));
     facts.add_metrics(server);
 
-    facts.assert_has_released("clients.txt");
+    facts.assert_has_baseline("clients.txt");
 }

@@ -1,19 +1,20 @@
-//! Checks that `cron` parses a crontab as earlier releases did, and continues the jobs in tables that they wrote.
+//! Checks that `cron` parses a crontab as the baseline does, and continues the jobs in the stored tables.
 
 use std::path::Path;
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::case;
 use dynamo_elector_rig::cli::wait_until;
+use dynamo_elector_rig::stored::{COMMITS, commits_since};
 use serde_json::{Value, json};
 
-use super::{Facts, RELEASES, command, json_output, released_data, releases_since, start_server, stored_table};
+use super::{Facts, command, interface_data, json_output, start_server, stored_table};
 
 /// This test compares values as well as field names, because a job's name identifies its record, and because followers
 /// compare the digest of their crontab with the leader's digest.
 #[test]
 fn crontab_has_released_names_options_and_times() {
-    let folder = released_data();
+    let folder = interface_data();
     let dry_run = "cron syntax.crontab --dry-run --from 2027-03-27";
     let mut facts = Facts::default();
 
@@ -31,7 +32,7 @@ fn crontab_has_released_names_options_and_times() {
     }
     facts.add_command(&folder, "cron /dev/null --dry-run");
 
-    facts.assert_has_released("crontab.txt");
+    facts.assert_has_baseline("crontab.txt");
 }
 
 /// A summary of each job in the election `crontab`.
@@ -72,23 +73,23 @@ fn add_records(facts: &mut Facts, folder: &Path) {
 
 #[test]
 fn stored_crontab_goes_on_where_it_stood() {
-    continue_stored_crontab(RELEASES.last().unwrap());
+    continue_stored_crontab(COMMITS.last().unwrap());
 }
 
 #[test]
 #[ignore = "long: `just deep` runs it"]
-fn stored_crontabs_of_older_releases_go_on_where_they_stood() {
-    let (_last, older_releases) = releases_since("894a76c").split_last().unwrap();
-    for release in older_releases.iter().rev() {
-        continue_stored_crontab(release);
+fn stored_crontabs_of_older_commits_go_on_where_they_stood() {
+    let (_last, older_commits) = commits_since("894a76c").split_last().unwrap();
+    for commit in older_commits.iter().rev() {
+        continue_stored_crontab(commit);
     }
 }
 
-/// Runs `cron` on a table that `release` has written. That table's last leader was killed during a run of the job
+/// Runs `cron` on a table that `commit` has written. That table's last leader was killed during a run of the job
 /// `test-fba680b5`. Afterwards an operator triggered the job `bill`.
-fn continue_stored_crontab(release: &str) {
-    let _case = case!(release);
-    let place = stored_table(release);
+fn continue_stored_crontab(commit: &str) {
+    let _case = case!(commit);
+    let place = stored_table(commit);
     let folder = place.path();
     place.write("crontab", include_str!("../../data/stored/stored.crontab"));
     let mut facts = Facts::default();
@@ -127,24 +128,24 @@ fn continue_stored_crontab(release: &str) {
     facts.add_get_requests(&server, paths);
     facts.add_metrics(&server);
     facts.add_command(folder, "jobs crontab cancel-backfill bill");
-    facts.assert_has_released("cron.txt");
+    facts.assert_has_baseline("cron.txt");
 }
 
-/// Uses tables that earlier releases wrote while their crontab was edited. The records cover a removed job, a restored
+/// Uses tables that were written while their crontab was edited. The records cover a removed job, a restored
 /// job, a job that stayed paused after an edit of its line, and runs with background processes.
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crontab_that_was_edited_goes_on() {
     std::thread::scope(|threads| {
-        for release in releases_since("98569609") {
-            threads.spawn(move || continue_edited_crontab(release));
+        for commit in commits_since("98569609") {
+            threads.spawn(move || continue_edited_crontab(commit));
         }
     });
 }
 
-fn continue_edited_crontab(release: &str) {
-    let _case = case!(release);
-    let place = stored_table(release);
+fn continue_edited_crontab(commit: &str) {
+    let _case = case!(commit);
+    let place = stored_table(commit);
     let folder = place.path();
     place.write("crontab", include_str!("../../data/stored/edited.crontab"));
     place.write("go", "");
@@ -168,7 +169,7 @@ fn continue_edited_crontab(release: &str) {
     assert_eq!(job(paused_job)["runs"], 0);
     assert_eq!(job(paused_job)["paused"]["reason"], "maintenance");
     assert_eq!(place.lines("runs"), ["returns"]);
-    facts.assert_has_released("edited.txt");
+    facts.assert_has_baseline("edited.txt");
 }
 
 #[test]
@@ -202,5 +203,5 @@ fn failures_are_told_and_runs_are_stopped_as_released() {
     facts.add_request(&server, "GET /ui/operate-job?name=e&job=hangs&do=cancel");
     facts.add_metrics(&server);
 
-    facts.assert_has_released("failures.txt");
+    facts.assert_has_baseline("failures.txt");
 }

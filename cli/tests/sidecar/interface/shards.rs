@@ -6,8 +6,8 @@ use dynamo_elector_rig::cli::{Place, wait_until};
 
 use super::{Facts, command, json_output, start_living_holders, start_server, stored_table};
 
-/// Runs `commands`, and meanwhile fakes heartbeats for the members of shard groups in a table that an earlier release
-/// has written. Those members no longer run, and a dead member would own no shard.
+/// Runs `commands`, and meanwhile fakes heartbeats for the members of shard groups in a stored table.
+/// Those members no longer run, and a dead member would own no shard.
 fn with_living_members(place: &Place, commands: impl FnOnce() + Send) {
     // `stampedVersion` repeats `recordVersionNumber`, so the SQL replaces the version everywhere in the item.
     let heartbeat = "UPDATE locks SET item_json = replace(item_json, item_json ->> '$.recordVersionNumber.S', \
@@ -67,7 +67,7 @@ fn released_verbs_work_on_stored_groups() {
         facts.add_command(folder, line);
     }
 
-    facts.assert_has_released("shards.txt");
+    facts.assert_has_baseline("shards.txt");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn released_verbs_work_on_groups_in_trouble() {
         facts.add_command(folder, line);
     }
 
-    facts.assert_has_released("trouble.txt");
+    facts.assert_has_baseline("trouble.txt");
 }
 
 #[test]
@@ -123,5 +123,5 @@ fn member_has_released_variables_and_routes() {
     facts.add_get_requests(&server, paths);
     facts.add_metrics(&server);
 
-    facts.assert_has_released("member.txt");
+    facts.assert_has_baseline("member.txt");
 }
