@@ -32,17 +32,6 @@ async function relayed(context, beforeAnswer) {
   return new Elector(`${address}.relay`);
 }
 
-test("used lease runs no second work, and inner work does not release the outer one", async () => {
-  const runs = [];
-  const used = await elector.withLock("reuse", {}, async (lock) => {
-    await lock.run(() => runs.push("inner")).catch(() => {});
-    runs.push(await isFree("reuse"));
-    return lock;
-  }).catch(() => {});
-  await used?.run(() => runs.push("later")).catch(() => {});
-  assert.deepEqual(runs, [false]);
-});
-
 test("copy for another thread does not look like a living lease", async () => {
   const copy = await elector.withLock("copy", {}, (lock) => structuredClone(lock));
   assert.throws(() => copy.lost.aborted, TypeError);

@@ -95,7 +95,7 @@ def block_that_runs_on_after_a_loss_keeps_others_out():
     hang_admits_no_second_holder(f"""
 try:
     with Elector().lock('k') as lock:
-        say('held'); lock.lost.set(); time.sleep({2 * LEASE}); say('still held')
+        say('held'); lock._holding.lose('simulated'); time.sleep({2 * LEASE}); say('still held')
 except Lost: pass
 """)
 
@@ -111,7 +111,7 @@ def hang_ends_what_has_its_own_limit():
 
 def lost_lock_without_a_block_expires():
     with new_fleet() as fleet:
-        start_holder(fleet, "lock = Elector().lock('k'); lock.lost.set(); say('held'); time.sleep(600)")
+        start_holder(fleet, "lock = Elector().lock('k'); lock._holding.lose('simulated'); say('held'); time.sleep(600)")
         assert start_rival(fleet).wait() == 0
 
 
