@@ -53,7 +53,6 @@ impl Workload {
     }
 
     /// How many such elections there are.
-    #[cfg(test)]
     pub(crate) fn elections(mut self, elections: u32) -> Self {
         self.elections = elections;
         self

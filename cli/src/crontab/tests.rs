@@ -309,7 +309,7 @@ fn crontab_loads_in_each_encoding_with_each_line_end() {
 #[test]
 fn command_that_ends_in_an_invalid_byte_is_refused() {
     for bytes in [&b"@daily echo caf\xe9"[..], b"@daily  echo caf\xe9"] {
-        assert_eq!(load(&[], bytes.to_vec()).errors.len(), 1, "{bytes:?}");
+        assert_eq!(load(&[], bytes).errors.len(), 1, "{bytes:?}");
     }
 }
 
