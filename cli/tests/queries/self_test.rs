@@ -97,6 +97,38 @@ fn self_test_names_the_condition_that_a_store_ignores() {
     }
 }
 
+/// Runs the self-test on a table that fails each duplicate of a heartbeat with the error `code`.
+fn self_test_with_failing_duplicates(code: &'static str) -> Done {
+    let aws = Aws::start();
+    let seen = Mutex::new(HashSet::new());
+    aws.fail(move |call| {
+        let has_version = !call.body["ExpressionAttributeValues"][":version"].is_null();
+        let is_duplicate = has_version && !seen.lock().unwrap().insert(call.body.to_string());
+        is_duplicate.then_some(code)
+    });
+    aws.run("doctor --self-test --name billing --json")
+}
+
+#[test]
+fn throttled_or_failing_table_is_unknown_and_not_unsafe() {
+    for code in ["ThrottlingException", "ProvisionedThroughputExceededException", "InternalServerError"] {
+        let _case = case!(code);
+
+        let report = self_test_with_failing_duplicates(code).ends_with(exit::UNKNOWN);
+
+        assert_result(&report, "heartbeat", "unknown");
+        assert_contains(&report.stdout, code);
+        assert_lacks(&report.stdout, "don't run elections");
+    }
+}
+
+#[test]
+fn table_that_refuses_a_repeated_heartbeat_is_unsafe() {
+    let report = self_test_with_failing_duplicates("ConditionalCheckFailedException").ends_with(exit::NO);
+
+    assert_result(&report, "heartbeat", "problem");
+}
+
 #[test]
 fn doctor_finds_a_role_that_cannot_write() {
     let aws = Aws::start();

@@ -8,6 +8,7 @@ use aws_smithy_runtime_api::client::http::{
 };
 use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
 use aws_smithy_runtime_api::client::result::ConnectorError;
+use aws_smithy_runtime_api::http::StatusCode;
 use aws_smithy_types::byte_stream::ByteStream;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -35,10 +36,21 @@ pub(super) struct InterceptedWrites {
     is_holding_write: bool,
     /// The round-trip time of each write that the store applied.
     pub(super) round_trips: Vec<Duration>,
-    /// How many duplicates the store refused although it had applied the original write.
-    pub(super) refused_repeats: usize,
-    /// How many duplicates succeeded without returning the version that they wrote.
-    pub(super) unproven_repeats: usize,
+    /// What the store did with each duplicate.
+    pub(super) repeats: Vec<RepeatOutcome>,
+}
+
+/// The store's response to the duplicate of a write that it has applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum RepeatOutcome {
+    /// The duplicate has succeeded, and has returned the version that it wrote.
+    Confirmed,
+    /// The duplicate has succeeded without returning that version.
+    Unconfirmed,
+    /// The duplicate's condition has failed, although the item still has that version.
+    Refused,
+    /// The response says nothing about conditions, for this reason.
+    Inconclusive(String),
 }
 
 #[derive(Debug, Clone, Default)]
@@ -118,8 +130,7 @@ impl FaultInjectingConnector {
         }
         let round_trip = sent_at.elapsed();
 
-        let mut is_refused = false;
-        let mut is_unproven = false;
+        let mut outcome = None;
         if mode == WriteMode::Repeat
             && let Some(duplicate) = duplicate
         {
@@ -128,20 +139,57 @@ impl FaultInjectingConnector {
             let bytes = bytes.map_err(|error| ConnectorError::io(error.into()))?.to_vec();
             let returned: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             let written_version = &body["ExpressionAttributeValues"][":version"];
-            let shows_version = returned["Attributes"][VERSION_ATTRIBUTE] == *written_version;
-            is_refused = repeated.status().is_client_error();
-            is_unproven = repeated.status().is_success() && !shows_version;
+            outcome = Some(RepeatOutcome::of(repeated.status(), &returned, written_version));
         }
 
         self.writes.send_modify(|writes| {
             writes.round_trips.push(round_trip);
-            if is_refused {
-                writes.refused_repeats += 1;
-            }
-            if is_unproven {
-                writes.unproven_repeats += 1;
-            }
+            writes.repeats.extend(outcome);
         });
         Ok(response)
+    }
+}
+
+impl RepeatOutcome {
+    fn of(status: StatusCode, returned: &Value, written_version: &Value) -> Self {
+        if status.is_success() {
+            let shows_version = returned["Attributes"][VERSION_ATTRIBUTE] == *written_version;
+            return if shows_version { Self::Confirmed } else { Self::Unconfirmed };
+        }
+
+        let error_type = returned["__type"].as_str().unwrap_or_default();
+        let code = error_type.rsplit('#').next().unwrap_or_default();
+        if code != "ConditionalCheckFailedException" {
+            return Self::Inconclusive(format!("failed with HTTP status {status} {code}"));
+        }
+
+        // On a slow table, the holder sends its next write before the duplicate arrives. Then the refusal is right.
+        let stored_version = &returned["Item"][VERSION_ATTRIBUTE];
+        if !stored_version.is_null() && stored_version != written_version {
+            return Self::Inconclusive("was overtaken by a later write, because the table is slow".to_owned());
+        }
+        Self::Refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_failed_condition_on_the_written_version_is_a_refusal() {
+        let written = json!({ "S": "written" });
+        let refusal = |version: &str| {
+            let item = json!({ VERSION_ATTRIBUTE: { "S": version } });
+            json!({ "__type": "com.amazonaws.dynamodb.v20120810#ConditionalCheckFailedException", "Item": item })
+        };
+        let outcome = |returned: &Value| RepeatOutcome::of(StatusCode::try_from(400).unwrap(), returned, &written);
+
+        assert_eq!(outcome(&refusal("written")), RepeatOutcome::Refused);
+        for returned in [refusal("later"), json!({ "__type": "a#ThrottlingException" }), Value::Null] {
+            assert!(matches!(outcome(&returned), RepeatOutcome::Inconclusive(_)), "{returned}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use dynamo_elector::aws_sdk_dynamodb::Client;
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Elector, Error, ErrorKind, Fence, Fenced, Handoff, Leadership, Lock, LockClient, Timing};
@@ -10,7 +10,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 
 use super::election::report_latency;
-use super::fault_injector::{FaultInjector, WriteMode};
+use super::fault_injector::{FaultInjector, RepeatOutcome, WriteMode};
 use super::findings::Findings;
 use super::store_conformance::first_difference;
 use crate::connect::{Backend, StoreOptions};
@@ -43,7 +43,7 @@ struct SelfTest<'a> {
     store: &'a StoreOptions,
     key: &'a str,
     /// The clients that race to claim the record. They use the longest timeouts, so that a slow machine does not look
-    /// like a broken store.
+    /// like a broken store. They send no scheduled heartbeats, which could come between a write and its duplicate.
     racers: Vec<SelfTestClient>,
     /// The clients that campaign. They use a short lease, because the takeover step waits until a lease expires.
     candidates: Vec<SelfTestClient>,
@@ -104,7 +104,7 @@ impl StepRunner<'_> {
 }
 
 impl SelfTestClient {
-    async fn start(store: &StoreOptions, key: &str, number: usize, timing: Timing) -> anyhow::Result<Self> {
+    async fn start(store: &StoreOptions, key: &str, number: usize) -> anyhow::Result<Self> {
         let backend = store.backend().await?;
         let faults = FaultInjector::default();
         let client = backend.client();
@@ -115,17 +115,18 @@ impl SelfTestClient {
         let config = client.config().to_builder().http_client(faults.wrap(http, &store.partition_key, key));
 
         let builder = store.configure(LockClient::builder(&Client::from_conf(config.build()), &store.table));
-        let locks = builder.share_http_client(true).owner(format!("self-test-{number}")).timing(timing).build().await?;
+        let builder = builder.share_http_client(true).owner(format!("self-test-{number}"));
+        let is_racer = number < CLAIMS;
+        let builder =
+            if is_racer { builder.timing(Timing::economy()).heartbeats(false) } else { builder.timing(Timing::fast()) };
+        let locks = builder.build().await?;
         Ok(Self { locks, faults })
     }
 }
 
 impl<'a> SelfTest<'a> {
     async fn start(store: &'a StoreOptions, key: &'a str) -> StepResult<Self> {
-        let starts = (0..CLAIMS + CANDIDATES).map(|number| {
-            let timing = if number < CLAIMS { Timing::economy() } else { Timing::fast() };
-            SelfTestClient::start(store, key, number, timing)
-        });
+        let starts = (0..CLAIMS + CANDIDATES).map(|number| SelfTestClient::start(store, key, number));
         let mut racers = try_join_all(starts).await?;
         let candidates = racers.split_off(CLAIMS);
 
@@ -186,6 +187,7 @@ impl<'a> SelfTest<'a> {
         }
 
         let message = format!("{} of {CLAIMS} simultaneous claims won", winners.len());
+        ensure!(!winners.is_empty(), "{message}: the table is slow or throttled, or another self-test runs");
         ensure!(winners.len() == 1, ProtocolViolation(message));
         Ok((message, winners.remove(0)))
     }
@@ -275,7 +277,7 @@ impl<'a> SelfTest<'a> {
         let was_voluntary = end_reason.is_some_and(|reason| !reason.is_forced());
         ensure!(was_voluntary, "the leader lost its lease before it could hand off");
         let is_done = matches!(handoff, Handoff::Done(_));
-        ensure!(is_done, ProtocolViolation("reads do not show the next leader".to_owned()));
+        ensure!(is_done, "reads did not show the next leader in time: the table is slow or throttled");
         Ok((format!("another candidate led {time} after the request"), ()))
     }
 
@@ -304,11 +306,15 @@ async fn heartbeats(holder: &SelfTestClient, lock: Lock) -> StepResult<Vec<Durat
     }
     let writes = holder.faults.set_mode(WriteMode::Deliver);
 
-    ensure!(writes.refused_repeats == 0, ProtocolViolation("a repeated heartbeat was refused".to_owned()));
-    ensure!(
-        writes.unproven_repeats == 0,
-        ProtocolViolation("the response to a repeated heartbeat lacks its version".to_owned())
-    );
+    let is_refused = writes.repeats.contains(&RepeatOutcome::Refused);
+    ensure!(!is_refused, ProtocolViolation("a repeated heartbeat was refused".to_owned()));
+    let is_unconfirmed = writes.repeats.contains(&RepeatOutcome::Unconfirmed);
+    ensure!(!is_unconfirmed, ProtocolViolation("the response to a repeated heartbeat lacks its version".to_owned()));
+    for outcome in &writes.repeats {
+        if let RepeatOutcome::Inconclusive(why) = outcome {
+            bail!("a repeated heartbeat {why}; run the self-test again");
+        }
+    }
 
     lock.release().await?;
     let message = format!("{} heartbeats were each accepted and confirmed twice", writes.round_trips.len());
