@@ -61,7 +61,7 @@ fn last_term_failure(record: &LockRecord) -> Option<Problem> {
 
     let code = exit_code_text(record, token);
     let what = format!("The last term failed{code}{}, and no process leads", when_ended(record));
-    let advice = format!("Read the log of {}. {}", title_of(record), restart_or_retire(record.key().partition()));
+    let advice = format!("Read the log of {}. {}", title_of(record), advice_without_leader(record));
     Some(Problem::with_advice(what, advice))
 }
 
@@ -109,6 +109,17 @@ pub(crate) async fn read_problem(locks: &LockClient, record: &LockRecord) -> Opt
 pub(super) fn when_ended(record: &LockRecord) -> String {
     let Some(ms) = record.ended_at().and_then(ms_since) else { return String::new() };
     format!(" ({})", ago(Duration::from_millis(ms)))
+}
+
+/// The advice for an election whose record is released. After a recent failure the candidates are probably backing off,
+/// so another candidate would not help, and `retire` would hide the failure.
+pub(crate) fn advice_without_leader(record: &LockRecord) -> String {
+    let has_failed = is_failure(record.end_reason()) || exit_code(record, record.fencing_token()).is_some();
+    let is_recent = record.ended_at().and_then(ms_since).is_some_and(|age| age < millis(FAILURE_WINDOW));
+    if has_failed && is_recent {
+        return "The work fails, and each candidate that still runs tries again after a backoff.".to_owned();
+    }
+    restart_or_retire(record.key().partition())
 }
 
 /// The advice for an election or a crontab that has no leader.

@@ -1,8 +1,8 @@
 //! Elections that need attention, as `ui`, `status`, `list` and `doctor` show them.
 
-use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks};
 use dynamo_elector_rig::cli::aws::{Aws, Call};
-use dynamo_elector_rig::cli::{Running, exit, wait_until};
+use dynamo_elector_rig::cli::{Running, exit, wait_for, wait_until};
 
 use crate::support::guard_releases_lease;
 use crate::viewer::{UI, Ui};
@@ -29,6 +29,25 @@ fn failed_last_term_needs_attention_until_it_is_retired() {
 
     aws.table.run("retire billing --yes").ok();
     ui.wait_for("/ui/election?name=billing", "<strong>none (retired)</strong>");
+}
+
+#[test]
+fn candidates_that_back_off_are_not_taken_for_missing() {
+    let aws = Aws::start();
+    aws.write("job", "exit 7");
+    let _candidate = Running::start(aws.command("run --name billing -- sh job"));
+
+    for line in ["status billing", "doctor --name billing", "list"] {
+        let report = wait_for("a failed term", || {
+            Some(aws.run(line).stdout).filter(|report| report.contains("The last term failed"))
+        });
+
+        assert_lacks(&report, "retire");
+        assert_lacks(&report, "Start a candidate");
+        if line != "list" {
+            assert_contains(&report, "The work fails");
+        }
+    }
 }
 
 #[test]
