@@ -2,6 +2,7 @@
 
 use aws_config::meta::region::ProvideRegion;
 use aws_config::provider_config::ProviderConfig;
+use aws_config::retry::RetryConfig;
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::provider::SharedCredentialsProvider;
 use aws_types::service_config::ServiceConfigKey;
@@ -39,6 +40,9 @@ impl AwsBackend {
         let region = find_region(region, &profile, &providers).await?;
 
         let mut shared = aws_config::defaults(version).profile_name(&profile.name).region(region.clone());
+        // Each request has retries of its own. The SDK must not read the user's, because it panics at values that the AWS
+        // CLI accepts, such as `retry_mode = legacy`.
+        shared = shared.retry_config(RetryConfig::standard());
         if let Some(url) = url {
             shared = shared.endpoint_url(url);
         }

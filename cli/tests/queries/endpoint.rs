@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynamo_elector_rig::checks::assert_contains;
+use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::exit;
 use serde_json::json;
@@ -49,4 +49,37 @@ fn new_members_and_global_table_of_one_region_are_accepted() {
 
     assert_eq!(aws.run("--profile slow lock k --try -- echo ran").ok().stdout, "ran\n");
     aws.run("--profile slow list").ok();
+}
+
+#[test]
+fn retry_settings_of_the_aws_cli_do_no_harm() {
+    let aws = Aws::start();
+    let keys = "aws_access_key_id = SOURCE\naws_secret_access_key = s";
+    let role = "role_arn = arn:aws:iam::123456789012:role/r\nsource_profile = keys";
+
+    for setting in ["retry_mode = legacy", "retry_mode = adaptive", "max_attempts = 0", "max_attempts = many"] {
+        let _case = case!(setting);
+        aws.write(".aws/config", &format!("[profile keys]\n{keys}\n{setting}\n[profile role]\n{role}\n{setting}\n"));
+
+        for profile in ["keys", "role"] {
+            assert_eq!(aws.run(&format!("--profile {profile} lock k -- echo ran")).ok().stdout, "ran\n");
+        }
+    }
+    aws.run("AWS_RETRY_MODE=legacy lock k -- true").ok();
+}
+
+#[test]
+fn settings_that_fit_no_endpoint_end_the_wait() {
+    let aws = Aws::start();
+
+    for (variable, cause) in [("AWS_USE_FIPS_ENDPOINT", "FIPS"), ("AWS_USE_DUALSTACK_ENDPOINT", "Dualstack")] {
+        for verb in ["lock k", "run --name e", "run --name e --shards 2"] {
+            let _case = case!(variable, verb);
+
+            let refused = aws.run(&format!("{variable}=true {verb} -- echo ran")).ends_with(exit::OWN_ERROR);
+
+            assert_eq!(refused.stdout, "", "the command must not run");
+            assert_contains(refused.stderr, cause);
+        }
+    }
 }

@@ -238,7 +238,13 @@ fn check_error(error: &Error, response: &FuzzedResponse) {
     match response {
         FuzzedResponse::NoConnection(why) => {
             // The SDK reports a faulty configuration like a failed connection, with one of these texts.
-            let of_configuration = ["Missing Region", "missing signing region", "failed to apply endpoint"];
+            let of_configuration = [
+                "Missing Region",
+                "missing signing region",
+                "failed to apply endpoint",
+                "Invalid Configuration",
+                "AccountIdEndpointMode is required",
+            ];
             let is_misconfigured = of_configuration.iter().any(|text| why.contains(text));
             let expected_kind = if is_misconfigured { ErrorKind::InvalidInput } else { ErrorKind::Unavailable };
             let why = why.to_ascii_lowercase();
