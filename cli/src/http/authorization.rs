@@ -1,4 +1,4 @@
-//! Decides whether a client may make changes, such as a handoff or a pause.
+//! Decides whether a client may make changes, such as a handoff or a pause, and whether it may read a loopback server.
 //!
 //! The API token is read from its file at each request, and compared in constant time.
 
@@ -85,6 +85,23 @@ fn has_trusted_host(headers: &HeaderMap) -> bool {
 
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+}
+
+/// Keeps web pages from reading a server on a loopback address by DNS rebinding. A hostile site needs a public DNS name for
+/// that. Names without a dot, and those under `.localhost` and `.internal`, are not public.
+///
+/// Headers such as `X-Forwarded-Host` grant nothing, because the page can set them.
+pub(super) fn check_host_on_loopback(headers: &HeaderMap) -> Result<(), ApiError> {
+    // A browser always sends the header.
+    let Some(value) = headers.get(header::HOST).filter(|value| !value.is_empty()) else { return Ok(()) };
+
+    let is_private = |host: String| !host.contains('.') || host.ends_with(".localhost") || host.ends_with(".internal");
+    let host = Authority::try_from(value.as_bytes()).map(|authority| authority.host().to_ascii_lowercase());
+    if has_trusted_host(headers) || host.is_ok_and(is_private) {
+        return Ok(());
+    }
+    let message = "use the IP address of this server, or localhost; a proxy must send the header `Host: localhost`";
+    Err(ApiError(StatusCode::MISDIRECTED_REQUEST, message))
 }
 
 /// Reads the API token from `file`, and trims the white space around it.

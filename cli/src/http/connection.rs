@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::api_state::MAX_SUBSCRIBERS;
+use super::authorization::check_host_on_loopback;
 use super::listener::{Listener, Peer, PeerStream};
 use super::request::ApiError;
 
@@ -56,6 +58,7 @@ impl DisconnectNotifier {
 /// Accepts connections until `closing` is cancelled, and then waits until all responses are sent.
 /// `extra_connections` raises the limit of concurrent connections above [`MAX_CONNECTIONS`].
 pub(super) async fn accept(listener: Listener, routes: Router, extra_connections: usize, closing: CancellationToken) {
+    let routes = if listener.is_loopback() { routes.layer(from_fn(refuse_public_hosts)) } else { routes };
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS + extra_connections));
     let mut connections = JoinSet::new();
     loop {
@@ -86,6 +89,15 @@ pub(super) async fn accept(listener: Listener, routes: Router, extra_connections
 
     drop(listener);
     while connections.join_next().await.is_some() {}
+}
+
+/// The health probes are exempt, because a prober may send the name of the service that it checks.
+async fn refuse_public_hosts(request: Request<Body>, next: Next) -> Result<Response, ApiError> {
+    let is_health_probe = matches!(request.uri().path(), "/livez" | "/healthz" | "/readyz" | "/startupz");
+    if !is_health_probe {
+        check_host_on_loopback(request.headers())?;
+    }
+    Ok(next.run(request).await)
 }
 
 async fn serve(

@@ -141,6 +141,12 @@ impl Listener {
         Ok(ListenAddress::Tcp(address).to_string())
     }
 
+    /// Whether this is a TCP socket that only this machine can reach.
+    pub(super) fn is_loopback(&self) -> bool {
+        let Self::Tcp(listener) = self else { return false };
+        listener.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback())
+    }
+
     /// Waits for the next client that may connect. An error concerns the listener, and never a single client.
     pub(super) async fn accept(&self) -> io::Result<(Box<dyn PeerStream>, Peer)> {
         loop {

@@ -67,3 +67,68 @@ fn port_without_a_host_has_ipv4() {
 fn port_without_a_host_has_ipv6() {
     assert_port_without_a_host_is_reached_at("[::1]");
 }
+
+const READS: [&str; 8] =
+    ["/", "/leader", "/metrics", "/v1/status", "/v1/history/jobs", "/v1/token", "/ui/", "/ui/election?name=jobs"];
+
+fn leader_on(place: &Place, address: &str) -> Serving {
+    let replica = place.serve_on_port("a", &["serve", "--name", "jobs", "--listen", address]);
+    replica.wait_for_status("/leader", 200);
+    replica
+}
+
+#[track_caller]
+fn status_for_host(replica: &Serving, path: &str, host: &str) -> u16 {
+    let headers = format!("Host: {host}\r\nX-Forwarded-Host: localhost\r\nX-Forwarded-For: 127.0.0.1\r\n");
+    replica.server.send(&format!("GET {path}"), &headers).unwrap().status
+}
+
+#[test]
+fn web_page_cannot_read_a_loopback_server_by_its_own_name() {
+    let place = Place::new();
+    let replica = leader_on(&place, "127.0.0.1:0");
+
+    let hosts = [
+        "evil.example:4040",
+        "localhost.evil.example",
+        "127.0.0.1.evil.example",
+        "a.internal.example",
+        "evil.example.",
+    ];
+    for host in hosts {
+        for path in READS {
+            assert_eq!(status_for_host(&replica, path, host), 421, "{path} for {host}");
+        }
+    }
+}
+
+#[test]
+fn loopback_server_answers_private_names_and_all_probes() {
+    let place = Place::new();
+    let replica = leader_on(&place, "127.0.0.1:0");
+
+    for host in
+        ["127.0.0.1:4040", "[::1]", "LOCALHOST", "my_upstream", "app.localhost", "Host.Docker.Internal:4040", ""]
+    {
+        for path in READS {
+            assert_eq!(status_for_host(&replica, path, host), 200, "{path} for {host}");
+        }
+    }
+    for path in ["/livez", "/healthz", "/readyz", "/startupz"] {
+        assert_eq!(status_for_host(&replica, path, "service.example"), 200, "{path}");
+    }
+}
+
+#[test]
+fn other_listeners_answer_any_name() {
+    let places = [Place::new(), Place::new()];
+    let on_all_interfaces = leader_on(&places[0], "0.0.0.0:0");
+    let on_socket = places[1].serve("a", &["--name", "jobs"]);
+    on_socket.wait_for_status("/leader", 200);
+
+    for replica in [on_all_interfaces, on_socket] {
+        for path in READS {
+            assert_eq!(status_for_host(&replica, path, "service.example"), 200, "{path} on {:?}", replica.server);
+        }
+    }
+}
