@@ -201,6 +201,12 @@ impl Error {
         self
     }
 
+    /// Adds to the message that the user's write may have been applied in spite of this error.
+    pub(crate) fn with_unknown_outcome(mut self) -> Self {
+        self.message += "; the write may have been applied, so read the item before you repeat it";
+        self
+    }
+
     /// Marks the failed write as certainly not applied.
     pub(crate) fn never_applied(mut self) -> Self {
         self.never_applied = true;

@@ -50,7 +50,7 @@ impl TermControl {
             shared: Arc::new(Shared {
                 state: Arc::clone(acquired.state),
                 control: acquired.control.clone(),
-                fence: Fence::new(acquired.state.fencing_token(), acquired.fence_check.clone()),
+                fence: Fence::new(acquired.state.fencing_token(), acquired.fence_check.clone(), acquired.state.clock()),
                 leadership_exists: AtomicBool::new(false),
                 has_work_begun: AtomicBool::new(false),
                 is_handed_off: AtomicBool::new(false),

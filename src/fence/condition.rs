@@ -87,8 +87,9 @@ impl FenceCondition {
     /// DynamoDB then rejects the write, because the fence's placeholders are unused. But a later `set_item`, or an
     /// `item` call with the name of the fence's attribute, causes no error.
     ///
-    /// You send the write with your client's retry settings. The SDK's default retries can apply it
-    /// [more than once](Self::send).
+    /// Prefer [`send`](Self::send) for a single write. If you send it yourself, the SDK's default retries can apply it
+    /// twice. This is a client without them:
+    /// `Client::from_conf(client.config().to_builder().retry_config(RetryConfig::disabled()).build())`.
     ///
     /// # Errors
     ///

@@ -114,7 +114,7 @@ impl Lock {
         } else {
             None
         };
-        Ok(Fence::new(fencing_token, record_check))
+        Ok(Fence::new(fencing_token, record_check, self.state().clock()))
     }
 
     /// The record's data as this holder knows it: the value at the acquisition, or the one that a successful heartbeat

@@ -147,7 +147,7 @@ impl Checkpoint {
         let group = &self.shard.0.membership.group;
         let token = self.shard.fencing_token();
         let check = group.locks.context().store.fencing_token_check(&group.checkpoint_key(self.shard.name()), token);
-        Fence::new(token, Some(check))
+        Fence::new(token, Some(check), group.locks.context().clock)
     }
 }
 

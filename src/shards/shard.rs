@@ -160,7 +160,7 @@ impl Shard {
 
     /// Makes writes carry the fencing token. For transactions use [`Checkpoint::fence`](super::Checkpoint::fence).
     pub fn fence(&self) -> Fence {
-        Fence::new(self.fencing_token(), None)
+        Fence::new(self.fencing_token(), None, self.0.membership.lease.clock())
     }
 
     /// See [`Leadership::is_valid`](crate::Leadership::is_valid). It stays `true` while work drains for a move.

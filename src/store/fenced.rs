@@ -118,6 +118,23 @@ pub(crate) fn and_set(update: Option<&str>, assignment: &str) -> String {
     }
 }
 
+/// Whether `update` is empty, or has the form `SET name = :value, …`, so that it gives the same result each time. A name
+/// may be a path into maps, but not into a list, because an index beyond the end of a list appends to it.
+pub(crate) fn sets_only_values(update: &str) -> bool {
+    let words: Vec<&str> = lexemes(update).iter().map(|lexeme| lexeme.text).collect();
+    let Some((keyword, assignments)) = words.split_first() else { return true };
+
+    keyword.eq_ignore_ascii_case("SET") && assignments.split(|word| *word == ",").all(assigns_value)
+}
+
+/// Whether `words` have the form `name = :value`, or `name.name = :value` with any number of names.
+fn assigns_value(words: &[&str]) -> bool {
+    let [path @ .., "=", value] = words else { return false };
+    let is_name = |words: &[&str]| matches!(words, [name] if name.starts_with(starts_word));
+
+    value.starts_with(':') && path.split(|word| *word == ".").all(is_name)
+}
+
 /// Whether the parentheses in `condition` match. Only then does the condition stay one operand when it is put in
 /// parentheses: `a) OR (b` would become `(a) OR (b)`.
 pub(crate) fn is_balanced(condition: &str) -> bool {
@@ -201,6 +218,32 @@ mod tests {
             ("", vec![]),
         ] {
             assert_eq!(Clauses::of(update).targets, targets, "{update}");
+        }
+    }
+
+    #[test]
+    fn only_assignments_of_values_are_recognised_as_such() {
+        for update in ["", " \n", "SET a = :a", "set #a=:a,b = :b", "SET a.#b.c = :add", "SET remove = :x"] {
+            assert!(sets_only_values(update), "{update}");
+        }
+        for update in [
+            "ADD n :one",
+            "REMOVE a",
+            "SET a = b",
+            "SET a = #b",
+            "SET a = a + :one",
+            "SET a = :one + a",
+            "SET a = :a, l = list_append(l, :b)",
+            "SET a = if_not_exists(b, :b)",
+            "SET l[3] = :a",
+            "SET a.l[3].b = :a",
+            "SET a = :a ADD n :one",
+            "SET a = :a REMOVE l[0]",
+            "ADD n :one SET a = :a",
+            "SET a = :a,",
+            "SET",
+        ] {
+            assert!(!sets_only_values(update), "{update}");
         }
     }
 

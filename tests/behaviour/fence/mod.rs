@@ -5,6 +5,7 @@
 
 mod fenced_writes;
 mod fencing_tokens;
+mod random_losses;
 mod retried_writes;
 mod user_table;
 
