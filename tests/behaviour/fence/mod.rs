@@ -6,6 +6,7 @@
 mod fenced_writes;
 mod fencing_tokens;
 mod random_losses;
+mod read_then_write;
 mod retried_writes;
 mod user_table;
 
