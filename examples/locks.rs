@@ -67,7 +67,7 @@ async fn main() -> anyhow::Result<()> {
 
     println!("acquiring the lock on spock");
     let content = b"some content a";
-    let acquire = locks.acquire("spock").data(content).take_over_if_dead().wait_up_to(Duration::from_secs(30));
+    let acquire = locks.acquire("spock").data(content).wait_up_to(Duration::from_secs(30));
     // The work is dropped if the lock is lost. The release follows however it ends.
     acquire.run(async |lock| Ok(work(&locks, lock, content).await?)).await?;
 

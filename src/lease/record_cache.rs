@@ -38,6 +38,8 @@ pub(crate) struct CachedRecord {
     pub(super) is_side_record: bool,
     /// Whether the record has additional attributes.
     pub(super) has_attributes: bool,
+    /// Whether the client has warned that a caller did not wait for a holder that looks dead.
+    pub(super) has_warned: bool,
     /// The kinds of claims that may have to move a lock's data in the record. The cache does not keep that data, so
     /// such a claim must read the latest version itself.
     pub(super) movers: Movers,

@@ -26,6 +26,16 @@ use crate::store::{DataChange, Key};
 const MIN_REFRESH: Duration = Duration::from_millis(1);
 
 /// A pending [`LockClient::acquire`]. [Run](Self::run) work under the lock, or await this to get the [`Lock`].
+///
+/// # The lock of a crashed holder
+///
+/// A client takes a lock over once it has seen the record unchanged for a whole lease, across all its calls. A new
+/// process has seen nothing yet. So a try or a [limited wait](Self::wait_up_to) goes on beyond its limit if the holder's
+/// last heartbeat is a lease old by the wall clock, and if the takeover is at most 13 seconds away. It gives up if the
+/// record changes meanwhile. For a limit that is strict even then, wrap the acquisition in `tokio::time::timeout`.
+///
+/// For a longer lease, add [`take_over_if_stale`](Self::take_over_if_stale). For a holder that may be a third-party
+/// client, whose heartbeats carry no time, add [`take_over_if_dead`](Self::take_over_if_dead).
 #[must_use = "an acquisition does nothing until it is awaited"]
 pub struct Acquire {
     locks: LockClient,
@@ -43,8 +53,7 @@ pub struct Acquire {
 
 impl LockClient {
     /// Waits for the lock on `key`, forever unless you set a [limit](Acquire::wait_up_to). Usually you then call
-    /// [`run`](Acquire::run), which runs your work and releases the lock. If you set a limit or only try once, add
-    /// [`take_over_if_dead`](Acquire::take_over_if_dead), so that a new process can get the lock of a crashed holder.
+    /// [`run`](Acquire::run), which runs your work and releases the lock.
     ///
     /// If the lock must outlive one call, await the acquisition itself for the [`Lock`], and await its
     /// [release](Lock::release) on every path. A drop only starts the release.
@@ -87,8 +96,8 @@ impl LockClient {
     /// order the holders of one key only.
     ///
     /// All settings of [`acquire`](Self::acquire) apply. The client reads all keys concurrently, and claims one at a
-    /// time, chosen at random among the free ones. It watches all holders together, so
-    /// [`take_over_if_dead`](Acquire::take_over_if_dead) takes about one lease however many keys there are. If a record
+    /// time, chosen at random among the free ones. It watches all holders together, so a takeover from dead holders
+    /// takes about one lease however many keys there are. If a record
     /// is unusable or access to it is denied, the client skips that key and logs a warning. If a claim fails or is
     /// slow, the caller also claims another key, and later callers avoid the first key until its claim has a response.
     ///
@@ -127,10 +136,7 @@ impl LockClient {
     /// The call uses a strongly consistent read, and waits for any release that this client has begun. So a lock that
     /// was released before the call is seen as free.
     ///
-    /// The lock of a dead holder is taken over once this client has seen its record unchanged for a whole lease, across
-    /// this call and earlier ones. **So the first try of a new process never gets that lock.** Nor does a client that
-    /// tries so rarely that it has [forgotten](crate::LockClientBuilder::cached_records) its earlier tries. In both
-    /// cases use [`take_over_if_dead`](Acquire::take_over_if_dead).
+    /// If the holder looks dead, the call [waits to take its lock over](Acquire#the-lock-of-a-crashed-holder).
     ///
     /// Each request waits for its response for at most
     /// [`Timing::operation_timeout`](crate::Timing::operation_timeout). If DynamoDB throttles the try or reports a
@@ -158,7 +164,7 @@ impl Acquire {
             keys,
             data: DataChange::Keep,
             refresh: None,
-            settings: LockRequest::DEFAULT,
+            settings: LockRequest { takeover: Takeover::IfStaleSoon, ..LockRequest::DEFAULT },
             limits: None,
             failure_log: None,
             monitor_callback: None,
@@ -175,23 +181,18 @@ impl Acquire {
     /// It returns `Timeout` only if the lock was held during the call. The limit also ends a request that is in flight, so a
     /// time below two round trips gives [`ErrorKind::Unavailable`].
     ///
-    /// **A wait that is shorter than the lease may never get the lock of a dead holder**, however often it is repeated.
-    /// A takeover requires that the client has seen the record unchanged for a whole lease. A new client has seen
-    /// nothing yet, and a busy client [forgets](crate::LockClientBuilder::cached_records) a lock that nobody has
-    /// requested for ten minutes. Add [`take_over_if_dead`](Self::take_over_if_dead) or
-    /// [`take_over_if_stale`](Self::take_over_if_stale).
+    /// If the holder looks dead, the call [waits longer, to take its lock over](Self#the-lock-of-a-crashed-holder).
     pub fn wait_up_to(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
     }
 
-    /// Recovers the lock of a crashed holder, even if that takes longer than the time limit. Use it in short-lived
-    /// processes, such as cron jobs.
+    /// Waits beyond the time limit until the holder has proved to be alive or dead. Use it if the holder may have
+    /// crashed only a moment ago, or may be a third-party client.
     ///
     /// [`try_now`](Self::try_now) and [`wait_up_to`](Self::wait_up_to) then keep waiting as long as the record is
     /// unchanged since their first read. They give up at the holder's next heartbeat or at its release, and take the
     /// lock if its lease expires. So the call may take as long as the lease in the record, plus the time for a claim.
-    /// That is why this is not the default: without it, a try never waits and a limit is strict.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -210,9 +211,8 @@ impl Acquire {
     /// As [`take_over_if_dead`](Self::take_over_if_dead), but does not wait for the heartbeat of a holder that looks alive.
     ///
     /// Each heartbeat carries the holder's wall-clock time. If the latest heartbeat is less than a lease old when the
-    /// wait times out, the call gives up, as it does without this setting. Otherwise it keeps watching the record. So
-    /// the first call of a new process gets a lock whose holder has been dead for a lease, and a live holder causes no
-    /// extra wait.
+    /// wait times out, the call gives up. Otherwise it keeps watching the record, and
+    /// [unlike by default](Self#the-lock-of-a-crashed-holder) for a lease of any length.
     ///
     /// Safety does not depend on that wall clock: before a takeover, the call still watches the record for a whole
     /// lease. If the clocks differ, or the record lacks that time, as a third-party client's does, the call gives up only
@@ -440,6 +440,13 @@ impl Acquire {
         self
     }
 
+    /// Never waits beyond the time limit, even for a holder that looks dead.
+    #[cfg(feature = "shards")]
+    pub(crate) fn within_limit(mut self) -> Self {
+        self.settings.takeover = Takeover::WithinLimit;
+        self
+    }
+
     /// Shares `log` with earlier acquisitions, so that a failure which they have logged is not logged again.
     #[cfg(feature = "shards")]
     pub(crate) fn failure_log(mut self, log: &Arc<FailureLog>) -> Self {
@@ -530,7 +537,7 @@ impl IntoFuture for Acquire {
             let wanted = self.take_keys()?;
 
             // A wait below one lease can't tell whether the holder is dead, which the error of a timeout then explains.
-            let is_short_wait = self.settings.takeover == Takeover::WithinLimit
+            let is_short_wait = self.settings.takeover == Takeover::IfStaleSoon
                 && self.wait.is_some_and(|wait| wait < locks.timing().lease());
 
             let error = match self.send(&wanted, wait_policy).await {

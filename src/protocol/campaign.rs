@@ -203,6 +203,11 @@ impl<E: RequestError> Campaign<E> {
         self.wait_deadline.end()
     }
 
+    /// Whether the caller has not waited for a holder that looks dead, only because the holder's lease is too long.
+    pub(crate) fn has_left_dead_holder(&self) -> bool {
+        self.wait_deadline.is_extension_too_long()
+    }
+
     /// Whether a claim has begun that was neither refused nor taken back for another try.
     fn has_claim(&self) -> bool {
         use Stage::{Following, HeldBack, Prepared, Preparing, ReadingFence};
@@ -463,8 +468,16 @@ impl<E: RequestError> Campaign<E> {
     /// The step that ends the campaign with a reply to the caller, if there is a reason to wait no longer.
     fn reply_without_claim(&mut self, client: &Client<'_, E>, conditions: &Conditions<E>) -> Option<CampaignStep<E>> {
         // A caller that waits beyond its deadline for a dead holder's lease gives up when the holder seems alive.
-        let is_current = self.wait_deadline.watches() && self.knows_record(client);
+        let is_current = self.knows_record(client);
         let validity = self.policy.timing.validity;
+        // A client does not read a lock that it holds itself, so the version that it knows of that lock looks old.
+        if is_current
+            && client.held_since.is_none()
+            && let Some(time_since_response) = self.time_since_response(client)
+        {
+            let wall_at_read = conditions.wall.saturating_sub(time_since_response);
+            self.wait_deadline.extend_for_stale_holder(&client.key.observation, validity, wall_at_read, client.now);
+        }
         let gives_up =
             self.wait_deadline.watch(&client.key.observation, is_current, validity, conditions.wall, client.now);
         if gives_up {

@@ -143,7 +143,7 @@ async fn acquire(
         release_files: settings.release_files.clone(),
     });
     let acquire = match give_up_if {
-        GiveUpIf::Held => acquire,
+        GiveUpIf::Held => acquire.within_limit(),
         GiveUpIf::HolderIsAlive => acquire.take_over_if_dead(),
     };
 

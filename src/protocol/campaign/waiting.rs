@@ -1,5 +1,7 @@
 //! How a campaign uses its [`Waiter`]. A campaign without a waiter is never queued, and never lets others go first.
 
+use std::time::Duration;
+
 use super::{Campaign, Reentry};
 use crate::protocol::client::Client;
 use crate::protocol::failure::{Failure, RequestError};
@@ -78,6 +80,15 @@ impl<E: RequestError> Campaign<E> {
     pub(super) fn has_recent_response(&self, client: &Client<'_, E>) -> bool {
         let Some(waiter) = &self.waiter else { return false };
         waiter.last_response_at(client).is_some_and(|at| client.now.since(at) < self.policy.attempt_timeout)
+    }
+
+    /// How long ago the queue's latest request had its response, or `None` if it has failed. A try has no queue, and
+    /// decides right after its own response.
+    pub(super) fn time_since_response(&self, client: &Client<'_, E>) -> Option<Duration> {
+        match &self.waiter {
+            Some(waiter) => waiter.last_response_at(client).map(|at| client.now.since(at)),
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// The failure that keeps the head of the queue from reading the record. `None` if the head has had a response

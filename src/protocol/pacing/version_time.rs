@@ -33,3 +33,8 @@ pub(crate) fn written_at(record: &ObservedRecord) -> Option<Duration> {
 pub(crate) fn looks_alive(record: &ObservedRecord, wall: Duration) -> bool {
     written_at(record).is_some_and(|written| written.abs_diff(wall) < record.lease)
 }
+
+/// Whether the record has a timestamp, and that is a lease or more away from `wall`.
+pub(crate) fn looks_dead(record: &ObservedRecord, wall: Duration) -> bool {
+    written_at(record).is_some() && !looks_alive(record, wall)
+}

@@ -1,15 +1,19 @@
 //! Decides when the caller of a [`Campaign`](crate::protocol::Campaign) stops waiting.
 //!
 //! To take over from a dead holder, a client must see the record unchanged for a whole lease. A new client with a
-//! shorter timeout could never do that (R12). So a caller can ask to extend its wait while the holder sends no
-//! heartbeat. Only the caller's deadline moves: the rule for the takeover stays the same (R2).
+//! shorter timeout could never do that (R12). So a caller may extend its wait while the holder sends no heartbeat.
+//! Only the caller's deadline moves: the rule for the takeover stays the same (R2).
 
 use std::time::Duration;
 
-use super::version_time::looks_alive;
+use super::version_time::{looks_alive, looks_dead};
 use crate::protocol::follower::Observation;
 use crate::protocol::retry::Retry;
 use crate::protocol::types::{Moment, Version};
+
+/// How far away the expiry of a lease may be for [`Takeover::IfStaleSoon`]. That is enough for the default lease, and
+/// keeps a try from blocking for a lease of minutes.
+const MAX_DEFAULT_EXTENSION: Duration = Duration::from_secs(13);
 
 /// How long an acquisition waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +35,9 @@ pub(crate) enum Takeover {
     IfDead,
     /// Like `IfDead`, but give up at the deadline if the holder's last heartbeat has a recent timestamp.
     IfStale,
+    /// Extend the wait only if the holder's last heartbeat has an old timestamp, and its lease expires within
+    /// [`MAX_DEFAULT_EXTENSION`]. Otherwise like `WithinLimit`. This is the default for the locks of users.
+    IfStaleSoon,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -50,6 +57,12 @@ enum WaitExtension {
     Off,
     /// The caller has asked for an extension, but the record has not been read yet.
     Wanted,
+    /// [`Takeover::IfStaleSoon`] has not decided yet. `first_version` is the first one that this wait has seen.
+    Undecided {
+        first_version: Option<Version>,
+    },
+    /// The holder looks dead, but its lease expires too late for [`Takeover::IfStaleSoon`].
+    TooLong,
     /// The holder has written nothing since `version`. Without the extension, the wait would end at `original_end`.
     HolderSilent {
         version: Version,
@@ -62,12 +75,19 @@ enum WaitExtension {
 impl WaitDeadline {
     /// `retries_until` limits how long a [`WaitPolicy::Try`] is retried.
     pub(crate) fn new(wait: WaitPolicy, takeover: Takeover, retries_until: Moment) -> Self {
+        let extension = match takeover {
+            Takeover::WithinLimit => WaitExtension::Off,
+            Takeover::IfStaleSoon if wait == WaitPolicy::Unlimited => WaitExtension::Off,
+            Takeover::IfStaleSoon => WaitExtension::Undecided { first_version: None },
+            Takeover::IfDead | Takeover::IfStale => WaitExtension::Wanted,
+        };
+
         Self {
             retry: if wait == WaitPolicy::Try { Some(Retry::until(retries_until)) } else { None },
             resumes_at: Moment::default(),
             end: if let WaitPolicy::Until(end) = wait { Some(end) } else { None },
             takeover,
-            extension: if takeover == Takeover::WithinLimit { WaitExtension::Off } else { WaitExtension::Wanted },
+            extension,
         }
     }
 
@@ -112,7 +132,55 @@ impl WaitDeadline {
     /// Whether this caller is watching for the holder's heartbeats, and so needs the results of other callers' reads
     /// too.
     pub(crate) fn watches(&self) -> bool {
-        self.extension != WaitExtension::Off
+        matches!(self.extension, WaitExtension::Wanted | WaitExtension::HolderSilent { .. })
+    }
+
+    /// Whether the caller does not wait for a holder that looks dead, only because the holder's lease is too long.
+    pub(crate) fn is_extension_too_long(&self) -> bool {
+        self.extension == WaitExtension::TooLong
+    }
+
+    /// Decides whether [`Takeover::IfStaleSoon`] extends the wait. Call this before [`watch`](Self::watch), if `known`
+    /// was read during this wait.
+    ///
+    /// `wall_at_read` is the wall clock at the latest such read. The present time would make a live holder look dead
+    /// whenever reads are rare or hang.
+    pub(crate) fn extend_for_stale_holder(
+        &mut self,
+        known: &Observation,
+        validity: Duration,
+        wall_at_read: Duration,
+        now: Moment,
+    ) {
+        let is_due = self.is_try() || self.is_over(now);
+        let WaitExtension::Undecided { first_version } = &mut self.extension else { return };
+
+        // A heartbeat or a release during the wait shows that the holder was alive, whatever the clocks say.
+        let Some((version, expires)) = known.expiring() else {
+            self.extension = WaitExtension::Off;
+            return;
+        };
+        if first_version.get_or_insert_with(|| version.clone()) != version {
+            self.extension = WaitExtension::Off;
+            return;
+        }
+
+        // A holder that has just died looks alive for another lease, so decide as late as possible: at the deadline, or
+        // before the claim, which the deadline would otherwise cut short.
+        let has_expired = now >= expires;
+        if !is_due && !has_expired {
+            return;
+        }
+
+        let is_stale = known.held().is_some_and(|(record, _)| looks_dead(record, wall_at_read));
+        // A try has no deadline for its claim, so it needs no extension once the lease has expired.
+        if !is_stale || (self.is_try() && has_expired) {
+            self.extension = WaitExtension::Off;
+        } else if expires.since(now) > MAX_DEFAULT_EXTENSION {
+            self.extension = WaitExtension::TooLong;
+        } else {
+            self.begin_watch(known, validity, now);
+        }
     }
 
     /// Extends the deadline while the holder is silent, and restores it when the holder writes. Returns `true` if the
