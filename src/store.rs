@@ -69,7 +69,7 @@ pub(crate) use format::instructions::{check_instruction, check_text};
 pub use format::key::Key;
 pub(crate) use format::key::check_partition;
 pub use format::lease_format::LeaseFormat;
-pub(crate) use format::lock_data::Use;
+pub(crate) use format::lock_data::{DataMove, Use};
 pub use format::record::LockRecord;
 pub(crate) use format::record::StoredItem;
 pub(crate) use format::recorded_end::RecordedEnd;

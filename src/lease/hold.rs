@@ -100,6 +100,7 @@ pub(super) async fn hold(
     guard.disarm(outcome);
     // The observer updates the status first, so that callers who wait for the outcome find the new status.
     driver.observer().on_event(LeaseEvent::Released { outcome });
+    driver.publish_rejected_data(&state);
     state.finish(outcome);
 
     let releases_on_drop = !request.is_election();
@@ -447,6 +448,7 @@ impl LateRelease {
             self.driver.release_late(data, delete);
         }
         let is_released = self.driver.finish().await == ReleaseOutcome::Released;
+        self.driver.publish_rejected_data(&self.state);
 
         if let Some(reply) = reply {
             // The caller may have gone. Its waker is user code, which may panic.

@@ -10,7 +10,7 @@ use super::fencing::FencingTokens;
 use crate::clock::Clock;
 use crate::error::{Error, Occupant};
 use crate::protocol::{Absence, KnownKey, Moment, SentAt, Verdict, Version};
-use crate::store::{Key, LeaseFormat, LockRecord, PastTerm, Use};
+use crate::store::{DataMove, Key, LeaseFormat, LockRecord, PastTerm, Use};
 
 /// The default capacity of the cache. An evicted record costs a read. If its holder is dead, the client must also wait
 /// out the full lease again, like a process that has just started.
@@ -58,7 +58,7 @@ pub(crate) struct CachedRecord {
 }
 
 /// Whether a claim for a lock, and whether a claim for an election, may have to move a lock's data. See
-/// [`LockRecord::data_to_move`].
+/// [`LockRecord::data_move`].
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Movers {
     lock: bool,
@@ -67,7 +67,7 @@ pub(super) struct Movers {
 
 impl Movers {
     pub(super) fn of(record: &LockRecord) -> Self {
-        let mover = record.data_to_move().map(|(mover, _)| mover);
+        let mover = record.data_move().map(DataMove::mover);
         Self { lock: mover == Some(Use::Lock), election: mover == Some(Use::Election) }
     }
 

@@ -34,12 +34,14 @@ pub(super) struct RecordChanges {
     fields: Arc<RecordFields>,
     /// Counts the user's requests to change the data.
     revision: u64,
+    /// Whether the table has rejected the data of the latest request.
+    is_data_rejected: bool,
     content: Arc<ArcSwap<RecordContent>>,
 }
 
 impl RecordChanges {
     pub(super) fn new(fields: RecordFields) -> Self {
-        Self { fields: Arc::new(fields), revision: 0, content: Arc::default() }
+        Self { fields: Arc::new(fields), revision: 0, is_data_rejected: false, content: Arc::default() }
     }
 
     pub(super) fn fields(&self) -> &Arc<RecordFields> {
@@ -58,6 +60,7 @@ impl RecordChanges {
     pub(super) fn set_data(&mut self, data: DataChange) {
         Arc::make_mut(&mut self.fields).data = data;
         self.revision += 1;
+        self.is_data_rejected = false;
     }
 
     /// Sets what the release changes besides the lease.
@@ -119,8 +122,21 @@ impl RecordChanges {
         self.content.store(Arc::new(content));
     }
 
+    /// Notes that the table has rejected a write as invalid. It would reject every further write with that data too,
+    /// which would cost the lease and its release.
+    pub(super) fn rejected(&mut self, sent: &SentData) {
+        if self.revision == sent.revision && sent.data != DataChange::Keep {
+            self.is_data_rejected = true;
+        }
+        self.stop_sending(sent);
+    }
+
+    pub(super) fn is_data_rejected(&self) -> bool {
+        self.is_data_rejected
+    }
+
     /// Makes later writes leave the data as it is, unless the user has requested another change since `sent`.
-    pub(super) fn stop_sending(&mut self, sent: &SentData) {
+    fn stop_sending(&mut self, sent: &SentData) {
         if self.revision == sent.revision {
             Arc::make_mut(&mut self.fields).data = DataChange::Keep;
         }

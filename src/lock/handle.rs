@@ -328,11 +328,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// When awaited: [`ErrorKind::InvalidInput`] or [`ErrorKind::FencingUnavailable`] for invalid settings of the
-    /// release. The lock is then released without them, as by a drop.
-    ///
-    /// Data may also be too large together with the rest of the record, which only DynamoDB can check. The lock is then
-    /// released without that data, and there is no error.
+    /// When awaited: [`ErrorKind::InvalidInput`] for data that does not fit into the record, and
+    /// [`ErrorKind::FencingUnavailable`] for a deletion that is not allowed. The lock is first released without them.
     ///
     /// # Cancel safety
     ///
@@ -446,6 +443,46 @@ impl Release {
         }
         check_data(&self.data)
     }
+
+    /// Requests the release, and waits for its outcome.
+    async fn send(self) -> Result<ReleaseOutcome, Error> {
+        let Self { lock, data, delete } = self;
+        let Lock { lease, keeper: _keeper } = lock;
+
+        // Only the last handle of a reentrant lock releases it. If several handles are released concurrently,
+        // `into_inner` succeeds for exactly one of them.
+        let Some(lease) = Arc::into_inner(lease) else { return Ok(ReleaseOutcome::StillHeld) };
+
+        let has_changes = delete || data != DataChange::Keep;
+        let data_bytes = if let DataChange::Set(data) = &data { Some(data.len()) } else { None };
+        let release_after_expiry = lease.control.release(data, delete);
+        let mut outcome = lease.state.outcome().await;
+
+        // A shutdown or `LockClient::release` may have released the lock earlier, without the requested changes.
+        let were_changes_lost = has_changes && !lease.state.release_changed();
+        if were_changes_lost && outcome == ReleaseOutcome::Released {
+            return Ok(ReleaseOutcome::AlreadyGone);
+        }
+
+        if outcome == ReleaseOutcome::Expired {
+            let was_released = release_after_expiry.await == Ok(true);
+            if was_released {
+                outcome = ReleaseOutcome::Released;
+            }
+        }
+
+        if let Some(bytes) = data_bytes
+            && lease.state.is_data_rejected()
+        {
+            let key = &lease.key;
+            let message = format!(
+                "lock {key} was given up without its new data, because {bytes} bytes do not fit beside the rest of its \
+                 record: keep the data elsewhere"
+            );
+            return Err(Error::new(ErrorKind::InvalidInput, message));
+        }
+        Ok(outcome)
+    }
 }
 
 impl IntoFuture for Release {
@@ -454,31 +491,11 @@ impl IntoFuture for Release {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.check()?;
-            let Self { lock, data, delete } = self;
-            let Lock { lease, keeper: _keeper } = lock;
+            let Err(error) = self.check() else { return self.send().await };
 
-            // Only the last handle of a reentrant lock releases it. If several handles are released concurrently,
-            // `into_inner` succeeds for exactly one of them.
-            let Some(lease) = Arc::into_inner(lease) else { return Ok(ReleaseOutcome::StillHeld) };
-
-            let has_changes = delete || data != DataChange::Keep;
-            let release_after_expiry = lease.control.release(data, delete);
-            let outcome = lease.state.outcome().await;
-
-            if outcome == ReleaseOutcome::Expired {
-                let was_released = release_after_expiry.await == Ok(true);
-                if was_released {
-                    return Ok(ReleaseOutcome::Released);
-                }
-            }
-
-            // A shutdown or `LockClient::release` may have released the lock earlier, without the requested changes.
-            let were_changes_lost = has_changes && !lease.state.release_changed();
-            if were_changes_lost && outcome == ReleaseOutcome::Released {
-                return Ok(ReleaseOutcome::AlreadyGone);
-            }
-            Ok(outcome)
+            // The process may exit because of the error, so the lock is released first.
+            self.lock.release().send().await?;
+            Err(error)
         })
     }
 }

@@ -52,7 +52,6 @@ async fn oversized_data_is_rejected_without_request() {
 
     // A release with oversized data still frees the lock, and leaves the previous data.
     assert_eq!(kind(lock.release().data(oversized).await), ErrorKind::InvalidInput);
-    sleep(100).await;
     assert_eq!(attribute(&locks.engine, "isReleased").await, Some(text("1")));
     assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("kept")));
 }

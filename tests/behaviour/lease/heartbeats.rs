@@ -262,13 +262,14 @@ async fn data_refused_by_table_does_not_end_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn release_succeeds_without_data_refused_by_table() {
+async fn lock_is_released_without_data_refused_by_table() {
     let locks = lock_user().await;
     let lock = locks.acquire("job").data("kept").attribute("blob", bytes(vec![1; 300 * 1024])).await.unwrap();
 
     let start = Instant::now();
-    within(2_000, lock.release().data(vec![2; 150 * 1024])).await.unwrap();
+    let released = within(2_000, lock.release().data(vec![2; 150 * 1024])).await;
 
+    assert_eq!(kind(released), ErrorKind::InvalidInput);
     assert_in_range("duration of the release", start.elapsed(), ..millis(1_000));
     let record = locks.get("job").await.unwrap().unwrap();
     assert!(record.is_released(), "the release must be repeated without the refused data");

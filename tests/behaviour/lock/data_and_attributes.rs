@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use aws_sdk_dynamodb::primitives::Blob;
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Call, Fault};
-use dynamo_elector::{Elector, ErrorKind, Timing};
+use dynamo_elector::{Elector, ErrorKind, LockClient, ReleaseOutcome, Timing};
 
-use crate::checks::{Requests, assert_in_range, case, is_read};
+use crate::checks::{Requests, assert_error, assert_in_range, case, is_read};
 use crate::fixture::lock_user;
 use crate::support::{
-    attribute, body, bytes, claims, kind, millis, number, on_updates, put, raw, record, sleep, slow, text, value,
-    within,
+    attribute, body, bytes, claims, cut, kind, millis, number, on_updates, put, raw, record, restore, sleep, slow,
+    text, value, within,
 };
 
 #[tokio::test(start_paused = true)]
@@ -316,5 +316,111 @@ async fn late_refusal_does_not_show_the_data_of_another_holder() {
     for _ in 0..50 {
         assert_eq!(lock.data(), Some("own".into()));
         sleep(100).await;
+    }
+}
+
+/// Leads the election `job` with an address, and resigns.
+async fn lead_once(locks: &LockClient) {
+    let elector = Elector::builder(locks, "job").advertise("http://leader").build().unwrap();
+    let _ = elector.campaign().await.unwrap().resign().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_does_not_inherit_the_address_of_a_leader() {
+    for is_same_client in [true, false] {
+        let _case = case!(is_same_client);
+        let [leader, other] = lock_user().pair().await;
+        let locks = if is_same_client { &leader } else { &other };
+
+        lead_once(&leader).await;
+        let lock = locks.acquire("job").await.unwrap();
+        assert_eq!(lock.data(), None);
+        assert_eq!(attribute(&locks.engine, "data").await, None);
+        lock.release().await.unwrap();
+
+        lead_once(&leader).await;
+        let lock = locks.acquire("job").data_if_absent("first").await.unwrap();
+        assert_eq!(lock.data(), Some("first".into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_does_not_inherit_the_address_of_a_crashed_leader() {
+    let [leader, locks] = lock_user().pair().await;
+    let elector = Elector::builder(&leader, "job").advertise("http://leader").build().unwrap();
+    let _leadership = elector.campaign().await.unwrap();
+    cut(&leader.faults);
+
+    let lock = within(15_000, locks.acquire("job")).await.unwrap();
+
+    assert_eq!(lock.data(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_keeps_its_own_data_across_an_election() {
+    let [leader, locks] = lock_user().pair().await;
+    locks.acquire("job").data("checkpoint").await.unwrap().release().await.unwrap();
+    lead_once(&leader).await;
+
+    let lock = within(15_000, locks.acquire("job").data_if_absent("first")).await.unwrap();
+
+    assert_eq!(lock.data(), Some("checkpoint".into()));
+}
+
+/// The Go client keeps the attributes that it does not know, so its record still has the last leader's candidate name.
+#[tokio::test(start_paused = true)]
+async fn lock_keeps_the_data_that_a_third_party_has_written_after_an_election() {
+    let [leader, locks] = lock_user().pair().await;
+    lead_once(&leader).await;
+    let mut item = raw(&locks.engine, "job").await.unwrap();
+    item.insert("recordVersionNumber".into(), text("theirs"));
+    item.insert("data".into(), bytes("checkpoint"));
+    restore(&locks.engine, item).await;
+
+    let lock = within(15_000, locks.acquire("job")).await.unwrap();
+
+    assert_eq!(lock.data(), Some("checkpoint".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_with_oversized_data_frees_the_lock_and_fails() {
+    const LIMIT: usize = 400 * 1024;
+
+    // The client refuses the first size itself. The second is too large only together with the rest of the record.
+    for (size, has_expired) in [(LIMIT, false), (LIMIT - 1, false), (LIMIT - 1, true)] {
+        let _case = case!(size, has_expired);
+        let locks = lock_user().with(|settings| settings.heartbeats(false)).await;
+        let lock = locks.acquire("job").data("kept").await.unwrap();
+        if has_expired {
+            sleep(20_000).await;
+        }
+        locks.faults.set(|_| slow(20, 20));
+
+        let released = lock.release().data(vec![0; size]).await;
+
+        assert_error(released, ErrorKind::InvalidInput, "bytes");
+        // The release of an expired lock is tried only once.
+        if !has_expired {
+            assert_eq!(attribute(&locks.engine, "isReleased").await, Some(text("1")));
+        }
+        assert_eq!(attribute(&locks.engine, "data").await, Some(bytes("kept")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_succeeds_after_a_heartbeat_with_oversized_data() {
+    for last_data in [None, Some("small")] {
+        let _case = case!(last_data);
+        let locks = lock_user().await;
+        let lock = locks.acquire("job").data("kept").await.unwrap();
+        assert_eq!(kind(lock.heartbeat().data(vec![0; 400 * 1024 - 1]).await), ErrorKind::InvalidInput);
+
+        let release = match last_data {
+            Some(data) => lock.release().data(data),
+            None => lock.release(),
+        };
+
+        assert_eq!(release.await.unwrap(), ReleaseOutcome::Released);
+        assert_eq!(attribute(&locks.engine, "data").await, Some(bytes(last_data.unwrap_or("kept"))));
     }
 }
