@@ -16,7 +16,6 @@ use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Embedded, LockClient, Timing, WorkResult};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tracing_subscriber::filter::LevelFilter;
 
 const SHARDS: u32 = 12;
 /// Each save is a write. A crash repeats this many items of a shard at most.
@@ -103,9 +102,6 @@ async fn until(holds: impl Fn() -> bool + Send + Sync) -> anyhow::Result<()> {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // Without a subscriber, errors of the work are not printed.
-    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
-
     let engine = Embedded::in_memory()?;
     let (a, b) = (Member::start(&engine, "a").await?, Member::start(&engine, "b").await?);
     balanced("a and b have started", &[&a, &b]).await?;

@@ -118,6 +118,7 @@ fn run_subcommand() -> ExitCode {
 
 /// Runs a subcommand that supervises nothing, such as `status`. It has no log, because its errors are its output.
 fn run_query(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> ExitCode {
+    output::discard_log();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
         Ok(runtime) => runtime.block_on(until_signal(work)),

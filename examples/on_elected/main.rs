@@ -13,16 +13,12 @@ use anyhow::{Context, ensure};
 use dynamo_elector::{Embedded, EndReason, LockClient, ReleaseOutcome, Timing};
 use partner::{Call, Partner};
 use tokio::sync::mpsc;
-use tracing_subscriber::filter::LevelFilter;
 
 /// Longer than any change of leader takes, even on a busy machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // Without a subscriber, errors of the work are not printed.
-    tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
-
     let engine = Embedded::in_memory()?; // on AWS: LockClient::builder(&sdk_client, "locks")
     let lock_client = |owner| LockClient::embedded(&engine, "locks").owner(owner).timing(Timing::fast()).build();
     let (sender, mut calls) = mpsc::channel(1_000);

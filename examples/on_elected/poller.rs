@@ -24,7 +24,7 @@ struct Poller {
 }
 
 impl Service for Poller {
-    /// This process leads. An error ends the term and goes to your `tracing` subscriber. `Ok` does not end the term.
+    /// This process leads. An error ends the term and is logged. `Ok` does not end the term.
     async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
         println!("elected, fencing token {}", leadership.fencing_token());
         // The first `?` is for the end of the term, the second for an error of `subscribe`.

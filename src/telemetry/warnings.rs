@@ -1,5 +1,5 @@
-//! Which failures are logged as warnings: a store that fails again and again, or in several ways, must not flood the
-//! log.
+//! Which failures are logged as warnings or errors: a store that fails again and again, or in several ways, must not
+//! flood the log.
 
 use std::time::Duration;
 

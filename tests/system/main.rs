@@ -4,6 +4,7 @@
 
 mod blocked_follower;
 mod connection_faults;
+mod default_log;
 mod failing_connections;
 mod hostile;
 mod observability;

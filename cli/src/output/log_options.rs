@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
 
 /// What this program prints about itself, on stderr.
 #[derive(Debug, Clone, Copy, Args)]
@@ -55,7 +56,9 @@ impl LogOptions {
     /// Without `-v`, other crates log only warnings and errors, because the AWS SDK describes credentials at INFO.
     pub(crate) fn targets(self) -> Targets {
         let other_crates = if self.verbose == 0 { LevelFilter::WARN } else { LevelFilter::TRACE };
-        Targets::new().with_default(other_crates).with_target("dynamo_elector", LevelFilter::TRACE)
+        let targets = Targets::new().with_default(other_crates).with_target("dynamo_elector", LevelFilter::TRACE);
+        // `cron` logs an error of its own for each failed run.
+        targets.with_target("dynamo_elector::failed_runs", LevelFilter::OFF)
     }
 
     /// The most detailed level to log. `default_verbosity` is the number of `-v` flags that the verb implies.
@@ -69,4 +72,10 @@ impl LogOptions {
             _ => LevelFilter::DEBUG,
         }
     }
+}
+
+/// Discards the log of a process that reports its errors itself. Without a subscriber, the library would print its
+/// errors on stderr, in the middle of JSON or of the screen of `top`.
+pub(crate) fn discard_log() {
+    _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(LevelFilter::OFF));
 }

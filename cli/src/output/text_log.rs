@@ -93,8 +93,7 @@ impl EventFields {
             "lease not released: it ends by expiry" | "lock not released: its lease ends by expiry" => {
                 with_last_error("no release was confirmed, so the lease has expired or will expire", why)
             }
-            // The next two events are redundant, because `cron` logs an error of its own for failed and missed runs.
-            "run ended without success" => return None,
+            // This event is redundant, because `cron` logs an error of its own for missed runs.
             "occurrences left out" if self.has("reason", "late") => return None,
             "run has not started; it is put back" => {
                 format!(

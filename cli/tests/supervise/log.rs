@@ -88,6 +88,35 @@ fn signal_that_has_ended_a_command_is_named() {
     }
 }
 
+#[test]
+fn failed_run_of_cron_is_one_error_in_each_format() {
+    for format in ["text", "json"] {
+        let _case = case!(format);
+        let place = Place::new();
+        place.write("crontab", "* * * * * * * test -e failed && exit; touch failed; exit 3\n");
+        let mut cron = place.logged(place.command(&format!("--log-format {format} cron --name e crontab")));
+
+        place.wait_for_line("output", "ERROR");
+        cron.signal(Signal::TERM);
+        cron.ended();
+
+        let log = output(&place);
+        assert_eq!(log.matches("ERROR").count(), 1, "{log}");
+    }
+}
+
+#[test]
+fn quiet_log_has_the_failure_of_a_command() {
+    for line in ["run e -q -- false", "run e -q --shards 1 --rebalance-delay 0 -- false"] {
+        let _case = case!(line);
+        let place = Place::new();
+        let _running = place.logged(place.command(line));
+
+        let error = place.wait_for_line("output", "exit code 1");
+        assert_lacks(error, "giving up");
+    }
+}
+
 /// systemd sets `JOURNAL_STREAM` to the device and inode of the stream to the journal. A child process may inherit the
 /// variable although its stderr goes elsewhere.
 #[test]

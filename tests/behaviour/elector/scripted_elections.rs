@@ -198,5 +198,7 @@ async fn scripted_clients_start_without_a_warning() {
     let group = ScriptedGroup::new("g", async |_| Ok(())).await.unwrap();
     group.join(|member| member.count(1)).await.unwrap();
 
-    assert!(!lines.text().contains("WARN"), "a warning was logged:\n{}", lines.text());
+    for level in ["WARN", "ERROR"] {
+        assert!(!lines.text().contains(level), "a problem was logged:\n{}", lines.text());
+    }
 }

@@ -221,7 +221,9 @@ async fn deploy_lets_the_call_in_progress_finish() {
 
         assert_eq!(leader.partner.begun_and_finished(), (1, 1), "{recipe:?}");
         leader.task.await.unwrap().unwrap();
-        assert!(!log.text().contains("WARN"), "{recipe:?} logged: {}", log.text());
+        for level in ["WARN", "ERROR"] {
+            assert!(!log.text().contains(level), "{recipe:?} logged: {}", log.text());
+        }
     }
 }
 

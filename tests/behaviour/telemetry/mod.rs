@@ -1,6 +1,7 @@
 //! Metrics and trace events.
 
 pub(crate) mod documented;
+mod error_level;
 mod metrics_and_traces;
 mod paused_job;
 mod standstill;

@@ -284,6 +284,7 @@ impl ReleaseProcess {
         // manager may send them to the remaining processes of the service.
         SigSet::from_iter([SIGTERM, SIGINT, SIGHUP, SIGTTOU]).thread_set_mask()?;
 
+        crate::output::discard_log();
         let store: StoreOptions = serde_json::from_str(&self.store)?;
         let file = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
         let release = async { anyhow::Ok(store.connect(None).await?.release_from_file(&file).await?) };

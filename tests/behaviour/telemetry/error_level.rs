@@ -1,0 +1,141 @@
+//! Which failures are logged as errors, the only level that `EnvFilter` shows by default.
+
+use dynamo_elector::Elector;
+use dynamo_elector::schedule::Job;
+use dynamo_elector::testing::{Fault, ScriptedGroup};
+
+use crate::checks::{assert_contains, assert_in_range, case};
+use crate::fixture::{candidate, lock_user, scheduler};
+use crate::schedule::run_job;
+use crate::support::{Idle, Lines, key_of, seconds, sleep};
+
+fn errors(lines: &Lines) -> Vec<String> {
+    lines.text().lines().filter(|line| line.contains("ERROR")).map(str::to_owned).collect()
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Work {
+    Elector,
+    Job,
+    Shard,
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_keeps_failing_is_logged_as_an_error_at_a_limited_rate() {
+    for work in [Work::Elector, Work::Job, Work::Shard] {
+        let _case = case!(work);
+        let (lines, _guard) = Lines::record();
+        let locks = scheduler().await;
+
+        match work {
+            Work::Elector => {
+                let elector = Elector::builder(&locks, "e").build().unwrap();
+                elector.run_until(sleep(50_000), async |_| Err("no disk".into())).await.unwrap();
+            }
+            Work::Job => {
+                let job = Job::every("tick", seconds(1)).at_most_once();
+                let (_, service) = run_job(&locks, job, async |_| Err("no disk".into()));
+                sleep(50_000).await;
+                service.shutdown().await.unwrap();
+            }
+            Work::Shard => {
+                let group = ScriptedGroup::new("g", async |_| Err("no disk".into())).await.unwrap();
+                let member = group.join(|member| member.count(4)).await.unwrap();
+                sleep(50_000).await;
+                member.leave().await.unwrap();
+            }
+        }
+
+        let errors = errors(&lines);
+        assert_in_range("the number of errors", errors.len(), 1..=10);
+        for error in errors {
+            assert_contains(error, "no disk");
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Record {
+    Election,
+    HeldLock,
+    Job,
+    ShardMap,
+}
+
+/// The errors that are logged while each request for `record` has `fault`, for 30 s.
+async fn errors_during(record: Record, fault: Fault) -> Vec<String> {
+    let (lines, _guard) = Lines::record();
+    let on_key = move |key: &'static str| {
+        move |call: &_| if key_of(call).starts_with(key) { fault.clone() } else { Fault::Deliver }
+    };
+
+    match record {
+        Record::Election => {
+            let locks = candidate().await;
+            let service = Elector::builder(&locks, "e").build().unwrap().start(Idle).unwrap();
+            sleep(5_000).await;
+            locks.faults.set(on_key("e"));
+            sleep(30_000).await;
+            service.shutdown().await.unwrap();
+        }
+        Record::HeldLock => {
+            let locks = lock_user().await;
+            let _lock = locks.acquire("job").await.unwrap();
+            locks.faults.set(on_key("job"));
+            sleep(30_000).await;
+        }
+        Record::Job => {
+            let locks = scheduler().await;
+            let (_, service) = run_job(&locks, Job::every("tick", seconds(10)).at_least_once(), async |_| Ok(()));
+            sleep(5_000).await;
+            locks.faults.set(on_key("e#job#"));
+            sleep(30_000).await;
+            service.shutdown().await.unwrap();
+        }
+        Record::ShardMap => {
+            let group = ScriptedGroup::new("g", async |_| std::future::pending().await).await.unwrap();
+            let member = group.join(|member| member.count(1)).await.unwrap();
+            group.settle().await.unwrap();
+            member.faults().set(on_key("g#shards"));
+            sleep(30_000).await;
+            member.crash().await;
+        }
+    }
+    errors(&lines)
+}
+
+const RECORDS: [Record; 4] = [Record::Election, Record::HeldLock, Record::Job, Record::ShardMap];
+
+#[tokio::test(start_paused = true)]
+async fn store_failure_that_needs_an_operator_is_one_error() {
+    for record in RECORDS {
+        let errors = errors_during(record, Fault::AccessDenied).await;
+
+        let _case = case!(record, errors);
+        assert_eq!(errors.len(), 1);
+        assert_contains(&errors[0], "access_denied");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transient_store_failure_is_no_error() {
+    for record in RECORDS {
+        for fault in [Fault::Throttle, Fault::ServerError] {
+            let _case = case!(record, fault);
+            assert_eq!(errors_during(record, fault).await, [""; 0]);
+        }
+    }
+}
+
+/// Each call would otherwise log an error, however often the caller tries.
+#[tokio::test(start_paused = true)]
+async fn error_that_an_acquisition_returns_is_not_logged_as_an_error() {
+    let (lines, _guard) = Lines::record();
+    let locks = lock_user().await;
+    locks.faults.set(|_| Fault::AccessDenied);
+
+    locks.try_acquire("job").await.unwrap_err();
+    sleep(1_000).await;
+
+    assert_eq!(errors(&lines), [""; 0]);
+}
