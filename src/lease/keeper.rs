@@ -1,9 +1,10 @@
 //! The keeper: one thread that sends every request and watches every deadline of a client (R10).
 //!
 //! Users' work, callbacks, metrics recorders and subscribers run elsewhere, so they can delay neither a renewal nor a
-//! cancellation. Only wakers and code that the SDK calls run here.
+//! cancellation. Only wakers and code that the SDK calls run here, which includes a logger of the crate `log`.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::error::{Error, ErrorKind};
 use crate::panics::{catch_panic, panic_message};
 use crate::protocol::ReleaseOutcome;
 use crate::store::Key;
+use crate::telemetry::Mute;
 
 /// Where the keeper's tasks run.
 #[derive(Debug, Clone, Copy)]
@@ -155,14 +157,22 @@ where
     std::thread::Builder::new()
         .name("dynamo-elector".into())
         .spawn(move || {
-            // A subscriber is user code, and one that blocks would stall renewals. So trace events of the SDK are
-            // dropped on this thread. The telemetry thread records those of this crate.
-            let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::default());
+            // The program may install its subscriber at any time, so the keeper looks for one whenever it wakes.
+            let mute = Mute::new();
+            mute.apply_if_subscribed();
+            let at_wake = mute.clone();
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            builder.enable_all().on_thread_unpark(move || at_wake.apply_if_subscribed());
 
-            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            match builder.build() {
                 Ok(runtime) => {
                     let _ = started.send(Ok(()));
-                    runtime.block_on(work());
+                    let mut work = pin!(work());
+                    // A keeper that is kept busy does not park, so it also looks before it takes a command.
+                    runtime.block_on(poll_fn(|context| {
+                        mute.apply_if_subscribed();
+                        work.as_mut().poll(context)
+                    }));
                 }
                 Err(error) => drop(started.send(Err(error))),
             }

@@ -62,9 +62,8 @@ fn restricted_apis_are_used_only_where_allowed() {
         assert_unused(file, code, "\"ADD ", "a fencing token must be written with SET");
 
         // Metrics recorders and tracing subscribers are user code, which must not run on the keeper thread, where it
-        // could delay heartbeats (R10 in `docs/internals/rules.md`). The builder runs on the user's runtime, and the
-        // keeper names `tracing` only to switch tracing off.
-        if module != "telemetry" && !["lock/builder.rs", "lease/keeper.rs"].contains(&file) {
+        // could delay heartbeats (R10 in `docs/internals/rules.md`). The builder runs on the user's runtime.
+        if module != "telemetry" && file != "lock/builder.rs" {
             assert_unused(file, code, "tracing::", "only the telemetry thread may trace");
             assert_unused(file, code, "metrics::", "only the telemetry thread may record metrics");
         }
@@ -83,10 +82,6 @@ fn restricted_apis_are_used_only_where_allowed() {
     // `CLOCK_BOOTTIME`. Only a real suspend would reveal a wrong clock, so the test checks the source.
     let reads_boottime = sources["clock.rs"].contains("clock_gettime(rustix::time::ClockId::Boottime)");
     assert!(reads_boottime, "the clock is not CLOCK_BOOTTIME");
-
-    for line in sources["lease/keeper.rs"].lines().filter(|line| line.contains("tracing::")) {
-        assert!(line.contains("NoSubscriber"), "the keeper may only switch tracing off, but has: {line}");
-    }
 }
 
 /// The README and the API reference must begin with the same example, because readers move between the two.
