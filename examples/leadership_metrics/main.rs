@@ -2,7 +2,7 @@
 //! other files are a drill that checks it.
 //!
 //! - `/jobs` is served by the leader. Other replicas redirect to the address that the leader advertises. While there is
-//!   no leader, they respond with 503 and `Retry-After`. The extractor `LeaderOnly`, of the feature `axum`, does this
+//!   no leader, they respond with 503 and `Retry-After`. The wrapper `leader_only`, of the feature `axum`, does this
 //!   for any route.
 //! - `/livez` and `/readyz` are probes. A replica is ready when it can take part; it need not lead. Otherwise a rollout
 //!   that waits for all replicas would never end.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
-use dynamo_elector::web::{self, LeaderOnly};
-use dynamo_elector::{Elector, LeadershipView, LockClient};
+use axum::{Json, Router, extract::State, routing::get};
+use dynamo_elector::web::{self, LeaderOnly, leader_only};
+use dynamo_elector::{Elector, LockClient};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -43,7 +43,7 @@ pub(crate) async fn serve(
     elector.shutdown_on_signal()?;
 
     let routes = Router::new()
-        .route("/jobs", get(jobs))
+        .route("/jobs", get(leader_only(jobs)))
         .route("/leader", get(async |State(elector): State<Elector>| Json(elector.status().latest().leader.clone())))
         .route("/metrics", get(move || std::future::ready(metrics.render())))
         .with_state(elector.clone())
@@ -52,18 +52,8 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-async fn jobs(leadership: LeaderOnly) -> Result<Json<Value>, StatusCode> {
-    let work = async { 42 }; // real work sends the fencing token with every write
-    let done = while_leading(&leadership, work).await.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-    Ok(Json(json!({ "jobs": done, "fencing_token": leadership.fencing_token() })))
-}
-
-/// Drops `work` if the lease is lost. In a deploy, `guard` alone would drop it too, so it gets the rest of the lease.
-async fn while_leading<T: Send>(leadership: &LeadershipView, work: impl Future<Output = T> + Send) -> Option<T> {
-    let mut work = std::pin::pin!(work);
-    match leadership.guard(&mut work).await {
-        Ok(output) => Some(output),
-        Err(_) if leadership.is_valid() => tokio::time::timeout(leadership.remaining(), work).await.ok(),
-        Err(_) => None,
-    }
+/// A deploy lets this handler finish within the drain timeout. If the lease ends first, the response is 503.
+async fn jobs(leadership: LeaderOnly) -> Json<Value> {
+    let done = async { 42 }.await; // real work sends the fencing token with every write
+    Json(json!({ "jobs": done, "fencing_token": leadership.fencing_token() }))
 }

@@ -70,8 +70,8 @@ fn public_futures_are_send() {
         WallClock: advance(any(), any());
     };
 
-    // The test checks `termination` above, and axum's trait demands `Send` of an extractor.
-    let checked_elsewhere = ["termination", "LeaderOnly::from_request_parts"];
+    // The test checks `termination` above.
+    let checked_elsewhere = ["termination"];
     let is_checked =
         |path: &str| checked.iter().chain(&checked_elsewhere).any(|name| path.ends_with(&format!("::{name}")));
     let api = include_str!("../../docs/public-api.txt");

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
-use dynamo_elector::web::{self, LeaderOnly};
+use dynamo_elector::web::{self, LeaderOnly, leader_only};
 use dynamo_elector::{Elector, LockClient};
 use tower::ServiceExt;
 
@@ -20,7 +20,7 @@ async fn jobs(leadership: LeaderOnly) -> String {
 
 /// Sends a request to a web service that has the route `/jobs` and the probes of `elector`.
 async fn request_route(elector: &Elector, path: &str) -> Response {
-    let routes: Router = Router::new().route("/jobs", get(jobs)).with_state(elector.clone());
+    let routes: Router = Router::new().route("/jobs", get(leader_only(jobs))).with_state(elector.clone());
     let request = Request::builder().uri(path).body(Body::empty()).unwrap();
     routes.merge(web::probes(elector.clone())).oneshot(request).await.unwrap()
 }
@@ -97,7 +97,8 @@ async fn nested_routes_are_redirected_with_their_whole_path() {
     let follower = replica(&two, 2);
     follower.start(Idle).unwrap();
 
-    let inner: Router = Router::new().route("/", get(jobs)).route("/jobs", get(jobs)).with_state(follower);
+    let inner: Router =
+        Router::new().route("/", get(leader_only(jobs))).route("/jobs", get(leader_only(jobs))).with_state(follower);
     let routes = Router::new()
         .nest("/api", Router::new().nest("/v1", inner.clone()))
         .nest("/tenants/{tenant}", inner.clone())

@@ -13,6 +13,7 @@ pub(crate) mod guide_recipes;
 mod handoff;
 mod history;
 mod history_after_outage;
+mod leader_only_handlers;
 mod partial_handles;
 mod run_until;
 mod scripted_elections;

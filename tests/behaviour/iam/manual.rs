@@ -18,11 +18,10 @@ const SCENARIOS: [(&str, &str); 10] = [
 
 /// Types and methods that need no permission of their own: they only wait, delegate to another public method, or write
 /// to the user's own table.
-const WITHOUT_REQUESTS: [&str; 15] = [
+const WITHOUT_REQUESTS: [&str; 14] = [
     "ElectorSet",
     "Embedded",
     "FenceCondition",
-    "LeaderOnly",
     "LockClientBuilder",
     "ServiceHandle",
     "StatusWatch",

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::testing::ScriptedElection;
-use dynamo_elector::{Demoted, Elector, EndReason, Leadership, LeadershipView, Service, WorkResult};
+use dynamo_elector::{Demoted, Elector, EndReason, Leadership, Service, WorkResult};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -65,25 +65,14 @@ impl Service for Replica {
     }
 }
 
-async fn while_leading<T: Send>(leadership: &LeadershipView, work: impl Future<Output = T> + Send) -> Option<T> {
-    let mut work = std::pin::pin!(work);
-    match leadership.guard(&mut work).await {
-        Ok(output) => Some(output),
-        Err(_) if leadership.is_valid() => tokio::time::timeout(leadership.remaining(), work).await.ok(),
-        Err(_) => None,
-    }
-}
-
 #[test]
 fn copies_are_those_of_the_recipes() {
     let source = include_str!("leaders.rs");
     let service = include_str!("../../../src/elector/service.rs");
-    let web_service = include_str!("../../../examples/leadership_metrics/service.rs");
 
     assert_copied_from(service, source, "impl Service for CacheWarmer");
     assert_copied_from(service, source, "async fn keep_warm");
     assert_copied_from(include_str!("../../../src/schedule/builder.rs"), source, "impl Service for Replica");
-    assert_copied_from(web_service, source, "async fn while_leading");
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +81,6 @@ enum Recipe {
     Poller,
     BesideSchedule,
     OwnLoop,
-    WebHandler,
 }
 
 async fn refresh_until(stop: CancellationToken, partner: &Partner) -> WorkResult {
@@ -148,16 +136,6 @@ fn spawn(
             let campaigns = async move { lead_until_lost(&candidate, |stop| refresh_until(stop, &partner)).await };
             return (elector, tokio::spawn(campaigns));
         }
-        Recipe::WebHandler => {
-            let elector = builder.start().unwrap().into_elector();
-            let server = elector.clone();
-            let request = async move {
-                server.wait_for_leadership().await?;
-                let view = server.leadership().unwrap();
-                while_leading(&view, refresh_until(view.token(), &partner)).await.ok_or("unavailable")?
-            };
-            return (elector, tokio::spawn(request));
-        }
     };
 
     let service = service.unwrap();
@@ -176,8 +154,7 @@ fn schedule_with_one_run(elector: &Elector, partner: Partner) -> Schedule {
     Schedule::builder(elector).job(job, work).build().unwrap()
 }
 
-const RECIPES: [Recipe; 5] =
-    [Recipe::Service, Recipe::Poller, Recipe::BesideSchedule, Recipe::OwnLoop, Recipe::WebHandler];
+const RECIPES: [Recipe; 4] = [Recipe::Service, Recipe::Poller, Recipe::BesideSchedule, Recipe::OwnLoop];
 
 #[tokio::test(start_paused = true)]
 async fn failed_work_ends_the_term_and_is_logged() {
@@ -196,18 +173,16 @@ async fn failed_work_ends_the_term_and_is_logged() {
 
 #[tokio::test(start_paused = true)]
 async fn error_of_the_work_reaches_the_caller_also_in_a_deploy() {
-    for recipe in [Recipe::OwnLoop, Recipe::WebHandler] {
-        for is_deploy in [false, true] {
-            let leader = Leader::start(recipe).await;
+    for is_deploy in [false, true] {
+        let leader = Leader::start(Recipe::OwnLoop).await;
 
-            leader.partner.go_down();
-            if is_deploy {
-                leader.elector.shutdown().await;
-            }
-
-            let error = within(5_000, leader.task).await.unwrap().unwrap_err();
-            assert_eq!(error.to_string(), "the partner is down", "{recipe:?}, deploy: {is_deploy}");
+        leader.partner.go_down();
+        if is_deploy {
+            leader.elector.shutdown().await;
         }
+
+        let error = within(5_000, leader.task).await.unwrap().unwrap_err();
+        assert_eq!(error.to_string(), "the partner is down", "deploy: {is_deploy}");
     }
 }
 
