@@ -36,6 +36,7 @@ pub(crate) struct CheckpointWrite<'a> {
 #[derive(Debug)]
 pub(crate) struct StoredCheckpoint {
     pub(crate) fencing_token: u64,
+    pub(crate) number: u64,
     pub(crate) value: Option<Vec<u8>>,
     /// When the value was saved, as the time since 1970. A stored checkpoint may lack this time, or have that of an
     /// earlier value.
@@ -111,6 +112,11 @@ fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
         Some(_) => return Err(not_a_checkpoint()),
     };
 
-    let saved_at_millis = item.get(attribute::SAVED_AT).and_then(|time| time.as_n().ok()?.parse().ok());
-    Ok(StoredCheckpoint { fencing_token, value, saved_at: saved_at_millis.map(Duration::from_millis) })
+    let whole_number = |name: &str| -> Option<u64> { item.get(name)?.as_n().ok()?.parse().ok() };
+    Ok(StoredCheckpoint {
+        fencing_token,
+        number: whole_number(attribute::CHECKPOINT).unwrap_or_default(),
+        value,
+        saved_at: whole_number(attribute::SAVED_AT).map(Duration::from_millis),
+    })
 }

@@ -1,6 +1,7 @@
 //! Groups of shards: members join, leave and die. `tests/faults/shards.rs` has large groups.
 
 mod checkpoints;
+mod imports;
 mod input;
 mod old_handles;
 mod operators;
