@@ -12,6 +12,7 @@ mod local_member;
 mod map_encoding;
 mod member_metadata;
 mod plan;
+mod removals;
 mod run;
 mod shard;
 mod slot_watcher;

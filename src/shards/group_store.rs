@@ -105,6 +105,21 @@ impl GroupStore {
         }
     }
 
+    pub(super) async fn read_checkpoint(&self, shard: &str) -> Result<Option<StoredCheckpoint>, Error> {
+        let key = self.checkpoint_key(shard);
+        self.locks.call(|context: Arc<Context>| async move { context.store.read_checkpoint(&key).await }).await
+    }
+
+    /// Notes in the checkpoint of a shard that the shard is being removed from the map of this `revision`.
+    pub(super) async fn mark_removed(&self, shard: &str, revision: u64) -> Result<(), Error> {
+        let key = self.checkpoint_key(shard);
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            context.store.mark_removed(&key, revision, &version, &context.settings.owner).await
+        };
+        self.locks.call(write).await
+    }
+
     /// Writes a checkpoint, without retries. If the stored checkpoint has a larger `(token, number)`, the write
     /// is refused, and that checkpoint is returned as `Ok(Err(_))` (G12).
     pub(super) async fn write_checkpoint(

@@ -10,11 +10,12 @@ use super::group_store::invalid;
 use super::local_member::LocalMember;
 use super::member_metadata::MemberMetadata;
 use super::plan::{GroupMap, Member, MemberEntry, MemberState, MemberTiming, SLOTS, ShardSet, Slot, SlotTerm};
+use super::removals::{Past, names_with_past};
 use crate::error::{Error, ErrorKind};
 use crate::lease::{Watchdog, WorkLimits};
 use crate::lock::Lock;
 use crate::protocol::{Backoff, Consistency};
-use crate::telemetry::ShardEvent;
+use crate::telemetry::{ShardEvent, command_that_adds};
 
 /// How many times a process tries a single unlisted slot before it tries all slots. Unlisted slots may be held by
 /// processes that died while joining, and taking those over means waiting for their leases.
@@ -68,11 +69,29 @@ pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Resul
 /// Warns about configured shard names that the map lacks. They do not run, because only the map defines the shards
 /// (G11).
 fn report_missing_names(local: &LocalMember, map: &GroupMap) {
-    let ShardSet::Named(names) = &local.set else { return };
-    let names: Vec<String> = names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect();
+    let names = missing_names(local, map);
     if !names.is_empty() {
         local.report(ShardEvent::Missing { names });
     }
+}
+
+fn missing_names(local: &LocalMember, map: &GroupMap) -> Vec<String> {
+    let ShardSet::Named(names) = &local.set else { return Vec::new() };
+    names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect()
+}
+
+/// Refuses to join if a configured name was never added to the group, because its work would never run (G11).
+async fn check_names(local: &LocalMember, map: &GroupMap) -> Result<(), Error> {
+    let unknown = names_with_past(&local.group, &missing_names(local, map), Past::NeverAdded).await?;
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "the group {} lacks shards that this process names, so they would never run: add them with `{}`, or take them \
+         out of this process's list",
+        local.label,
+        command_that_adds(&local.label, &unknown)
+    )))
 }
 
 /// Makes one attempt to join. Returns `None` if another process got the slot first.
@@ -88,6 +107,9 @@ async fn try_join(
     let set = last.as_ref().map_or(&local.set, |last| &last.set);
     let map = group.read(Consistency::Strong).await?.or_new(set);
     check_set(local, &map)?;
+    if settings.refuses_unknown_names && last.is_none() {
+        check_names(local, &map).await?;
+    }
     let lost = last.filter(|last| last.revision > map.revision);
     let min_revision = lost.map_or(0, |lost| group.revision_after_loss(lost.revision));
 

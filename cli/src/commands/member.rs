@@ -43,8 +43,8 @@ pub(crate) struct ShardMemberOptions {
     /// and `ELECTION_SHARD_COUNT`. All replicas need the same count.
     #[arg(long, value_name = "NUMBER", group = "sharded", conflicts_with_all = ELECTION_ONLY_OPTIONS)]
     shards: Option<u32>,
-    /// Like `--shards`, with named shards. The names only create the group; to change them later, use `shards NAME add`
-    /// and `remove`.
+    /// Like `--shards`, with named shards. The names create the group; to change them later, use `shards NAME add` and
+    /// `remove`. A name that was never added to an existing group is an error.
     #[arg(long, value_name = "NAME,…", group = "sharded", conflicts_with_all = ELECTION_ONLY_OPTIONS)]
     #[arg(num_args = 0.., value_delimiter = ',')]
     shard_names: Option<Vec<String>>,
@@ -77,7 +77,7 @@ impl ShardMemberOptions {
         let builder = Shards::builder(locks, name).drain_timeout(Duration::MAX);
         let mut builder = match self.shards {
             Some(count) => builder.count(count),
-            None => builder.initial_names(self.names()),
+            None => builder.initial_names(self.names()).refuse_unknown_names(true),
         };
 
         if let Some(max_shards) = self.max_shards {

@@ -17,8 +17,8 @@ use crate::output::{Colour, InvalidInput, Output, ago, millis};
 use crate::view::groups::{Group, Member, read_verified, verify_unless_member_alive};
 use crate::view::job::since;
 use crate::view::liveness::WatchPolicy;
-use crate::view::requests::RequestWait;
-use crate::view::requests::shards::GroupChange;
+use crate::view::requests::shards::{GroupChange, refuse_old_checkpoints};
+use crate::view::requests::{RequestOutcome, RequestWait};
 
 /// Accepts a recent timestamp in a member's record as proof of life, so that a command rarely waits for a heartbeat.
 const QUICK_CHECK: WatchPolicy = WatchPolicy { needs_heartbeat: false, ..WatchPolicy::FOR_HEARTBEAT };
@@ -67,7 +67,7 @@ enum ShardsCommand {
 #[derive(Debug, Subcommand)]
 enum GroupChangeCommand {
     /// Adds shards to a group of named shards.
-    Add(ShardSelection),
+    Add(AddShardsOptions),
     /// Stops and removes named shards, and keeps their checkpoints. Waits until they have no owner.
     Remove(StopShardsOptions),
     /// Stops shards until they are resumed. Waits until they have no owner.
@@ -118,6 +118,15 @@ struct ShardSelection {
     /// The shards' names or numbers, as separate arguments.
     #[arg(required = true, value_name = "SHARD")]
     shards: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct AddShardsOptions {
+    #[command(flatten)]
+    chosen: ShardSelection,
+    /// Lets a shard that was removed continue from its old checkpoint. Without this option, such a shard is refused.
+    #[arg(long)]
+    keep_checkpoint: bool,
 }
 
 #[derive(Debug, Args)]
@@ -201,8 +210,14 @@ async fn change_group(
         return Ok(exit::UNCHANGED);
     }
 
+    if let GroupChangeCommand::Add(AddShardsOptions { chosen, keep_checkpoint: false }) = &command
+        && let Some(refusal) = refuse_old_checkpoints(admin, name, &chosen.shards).await?
+    {
+        return show_outcome(output, name, &refusal);
+    }
+
     let (change, wait_limit) = match command {
-        GroupChangeCommand::Add(chosen) => (GroupChange::Add(chosen.shards), None),
+        GroupChangeCommand::Add(options) => (GroupChange::Add(options.chosen.shards), None),
         GroupChangeCommand::Remove(options) => (GroupChange::Remove(options.chosen.shards), options.limit.wait),
         GroupChangeCommand::Pause(options) => (GroupChange::Pause(options.chosen.shards), options.limit.wait),
         GroupChangeCommand::Resume(chosen) => (GroupChange::Resume(chosen.shards), None),
@@ -215,7 +230,10 @@ async fn change_group(
     };
     let request = change.store(admin, name).await?;
     let outcome = request.outcome(locks.clone(), RequestWait::printing(output, wait_limit)).await?;
+    show_outcome(output, name, &outcome)
+}
 
+fn show_outcome(output: Output, name: &str, outcome: &RequestOutcome) -> anyhow::Result<u8> {
     if output.json {
         output.document(&json!({ "name": name, "outcome": outcome.status, "message": outcome.message }))?;
     } else {
@@ -226,7 +244,8 @@ async fn change_group(
 
 async fn warn_of_likely_mistakes(output: Output, admin: &ShardAdmin, name: &str, command: &GroupChangeCommand) {
     match command {
-        GroupChangeCommand::Add(chosen) | GroupChangeCommand::Remove(StopShardsOptions { chosen, .. }) => {
+        GroupChangeCommand::Add(AddShardsOptions { chosen, .. })
+        | GroupChangeCommand::Remove(StopShardsOptions { chosen, .. }) => {
             if let Some(shard) = chosen.shards.iter().find(|shard| shard.contains(',')) {
                 output.note(&format!("warning: {shard:?} is one shard; separate several by spaces"));
             }

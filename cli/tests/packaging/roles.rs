@@ -64,7 +64,7 @@ const OF_JOBS: [&str; 7] = [
     "jobs billing list",
 ];
 
-const OF_SHARDS: [&str; 15] = [
+const OF_SHARDS: [&str; 16] = [
     "shards billing status --verify",
     "shards billing status",
     "shards billing owner eu",
@@ -76,6 +76,7 @@ const OF_SHARDS: [&str; 15] = [
     "shards billing pause us",
     "shards billing resume us",
     "shards billing remove us",
+    "shards billing add us --keep-checkpoint",
     "shards billing drain web",
     "shards billing undrain web",
     "shards billing repair --yes",

@@ -59,6 +59,60 @@ fn operators_add_pause_resume_and_remove_shards() {
     assert_contains(place.run("doctor e").stdout, "Without an owner: shards ");
 }
 
+/// Starts a member with these names, and stops it once it has started the shard `eu`.
+#[track_caller]
+fn run_member_once(place: &Place, names: &str) {
+    place.write("log", "");
+    let mut member = start_member(place, &["--shard-names", names], WORKER);
+    place.wait_for_line("log", "start eu");
+    member.signal(Signal::TERM);
+    assert_eq!(member.code(), 0);
+}
+
+#[test]
+fn member_refuses_a_listed_name_that_was_never_added() {
+    let place = Place::new();
+    run_member_once(&place, "eu");
+
+    let mut member = place.logged(place.command("run e --shard-names eu,us -- sleep 600"));
+
+    assert_eq!(member.code(), exit::OWN_ERROR);
+    place.wait_for_line("output", "`dynamo-elector shards e add -- us`");
+}
+
+#[test]
+fn member_restarts_with_its_list_after_a_name_was_added_or_removed() {
+    let place = Place::new();
+    run_member_once(&place, "eu,us");
+
+    place.run("shards e remove us").ok();
+    place.run("shards e set-checkpoint apac 3").ok();
+    place.run("shards e add apac").ok();
+    place.run("shards e add apac").ok();
+
+    run_member_once(&place, "eu,us,apac");
+    assert_eq!(place.run("shards e checkpoint apac").ok().stdout, "3");
+}
+
+#[test]
+fn removed_shard_is_not_added_with_its_old_checkpoint_unless_asked() {
+    let place = Place::new();
+    run_member_once(&place, "eu,us");
+    for line in ["pause eu us", "set-checkpoint eu 17", "set-checkpoint us 17", "remove eu us"] {
+        place.run(&format!("shards e {line}")).ok();
+    }
+
+    let refused = place.run("shards e add apac eu us").ends_with(exit::NO);
+    assert_contains(&refused.stdout, "checkpoints: eu us.");
+    assert_eq!(query(&place, "shards e list")["shards"], json!([]), "nothing may be added");
+
+    place.run("shards e delete-checkpoint eu").ok();
+    place.run("shards e add eu").ok();
+    place.run("shards e add us --keep-checkpoint").ok();
+    place.run("shards e add us").ok();
+    assert_eq!(place.run("shards e checkpoint us").ok().stdout, "17");
+}
+
 #[test]
 fn records_of_a_group_are_no_elections() {
     let place = Place::new();

@@ -36,6 +36,9 @@ pub(crate) const CHECKPOINT: &str = "checkpointNumber";
 /// When a shard's checkpoint was saved.
 #[cfg(feature = "shards")]
 pub(crate) const SAVED_AT: &str = "savedAtMillis";
+/// The revision of the map at which a shard was last removed, in that shard's checkpoint.
+#[cfg(feature = "shards")]
+pub(crate) const REMOVED_AT: &str = "removedAtRevision";
 /// The data of a lock, while an election uses the lock's record.
 pub(crate) const LOCK_DATA: &str = "dataOfLock";
 /// The command line's copy of the keys of `lock --once`.

@@ -222,9 +222,7 @@ impl Expression {
                 self.set("#data", attribute::DATA, ":data", AttributeValue::B(Blob::new(data.clone())));
             }
             DataChange::SetIfAbsent(data) => {
-                self.define_name("#data", attribute::DATA);
-                self.define_value(":data", AttributeValue::B(Blob::new(data.clone())));
-                append_to_list(&mut self.set_clause, &["#data = if_not_exists(#data, :data)"]);
+                self.set_if_absent("#data", attribute::DATA, ":data", AttributeValue::B(Blob::new(data.clone())));
             }
             DataChange::Clear => self.remove("#data", attribute::DATA),
         }
@@ -295,6 +293,20 @@ impl Expression {
         self.define_name(name_placeholder, name);
         self.define_value(value_placeholder, value);
         append_to_list(&mut self.set_clause, &[name_placeholder, " = ", value_placeholder]);
+    }
+
+    /// Like [`set`](Self::set), but keeps the value of an attribute that exists.
+    pub(in crate::store) fn set_if_absent(
+        &mut self,
+        name_placeholder: &str,
+        name: &str,
+        value_placeholder: &str,
+        value: AttributeValue,
+    ) {
+        self.define_name(name_placeholder, name);
+        self.define_value(value_placeholder, value);
+        let assignment = [name_placeholder, " = if_not_exists(", name_placeholder, ", ", value_placeholder, ")"];
+        append_to_list(&mut self.set_clause, &assignment);
     }
 
     /// Makes the update remove the attribute `name`, and defines its placeholder.

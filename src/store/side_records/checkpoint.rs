@@ -41,6 +41,8 @@ pub(crate) struct StoredCheckpoint {
     /// When the value was saved, as the time since 1970. A stored checkpoint may lack this time, or have that of an
     /// earlier value.
     pub(crate) saved_at: Option<Duration>,
+    /// The revision of the map at which an operator last removed the shard.
+    pub(crate) removed_at: Option<u64>,
 }
 
 impl Expression {
@@ -70,6 +72,23 @@ impl Expression {
         expression.finish();
         expression
     }
+
+    /// Notes the removal of a shard, and changes neither the value nor the order of writes. A missing record becomes a
+    /// checkpoint without a value, which every other write may replace.
+    fn removal_mark(revision: u64, version: &Version, owner: &str, partition_key: &str) -> Self {
+        let mut expression = Self::new();
+        expression.set_version(version);
+        expression.set("#removed", attribute::REMOVED_AT, ":removed", number(revision));
+        expression.set_if_absent("#token", attribute::TOKEN, ":token", number(0));
+        expression.set_if_absent("#number", attribute::CHECKPOINT, ":number", number(0));
+        expression.set_released_lock_attributes(owner, LeaseFormat::Milliseconds);
+
+        expression.define_name("#key", partition_key);
+        expression.condition = "attribute_not_exists(#key) OR attribute_exists(#number)".to_owned();
+
+        expression.finish();
+        expression
+    }
 }
 
 impl Store {
@@ -95,6 +114,22 @@ impl Store {
             UpdateOutcome::Refused(item) => Err(decode(&item.unwrap_or_default(), key)?),
         })
     }
+
+    /// Marks a shard's checkpoint as removed at `revision`. Leaves a record that is no checkpoint unchanged.
+    pub(crate) async fn mark_removed(
+        &self,
+        key: &Key,
+        revision: u64,
+        version: &Version,
+        owner: &str,
+    ) -> Result<(), Error> {
+        let permit = self.permit(Urgency::Normal).await?;
+        let attempt = |client: Client| {
+            let expression = Expression::removal_mark(revision, version, owner, &self.schema.partition_key);
+            async move { self.update_item(&client, key, expression, ReturnedAttributes::All).await }
+        };
+        self.attempts.send(Op::UpdateItem, permit, attempt).await.map(drop)
+    }
 }
 
 fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
@@ -118,5 +153,6 @@ fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
         number: whole_number(attribute::CHECKPOINT).unwrap_or_default(),
         value,
         saved_at: whole_number(attribute::SAVED_AT).map(Duration::from_millis),
+        removed_at: whole_number(attribute::REMOVED_AT),
     })
 }

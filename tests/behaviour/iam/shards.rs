@@ -58,6 +58,7 @@ pub(super) async fn operates_shards() -> Faults {
     operator.delete_checkpoint("apac").await.unwrap();
     operator.resume(["eu"]).await.unwrap();
     operator.remove(["us"]).await.unwrap();
+    assert_eq!(operator.with_old_checkpoints(["us"]).await.unwrap(), [""; 0]);
     assert_eq!(kind(operator.set_count(2).await), ErrorKind::InvalidInput, "a group of named shards has no count");
 
     operator.drain("web").await.unwrap();

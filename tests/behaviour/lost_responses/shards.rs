@@ -41,6 +41,8 @@ fn changes_of_the_map() -> Vec<Row<Action>> {
         call(Add).meanwhile(&[Pause]).returns("()").stores("0 paused, 1 unowned"),
         call(Remove).after(&[Add]).returns("()").stores("0 unowned"),
         call(Remove).after(&[Add]).meanwhile(&[Add]).returns("()").stores("0 unowned"),
+        call(MarkAndRemove).after(&[Add]).returns("()").stores("0 unowned"),
+        call(MarkAndRemove).after(&[Add]).meanwhile(&[Pause]).returns("()").stores("0 paused"),
         call(Pause).returns("()").stores("0 paused"),
         call(Pause).meanwhile(&[Resume]).returns("()").stores("0 paused"),
         call(Resume).after(&[Pause]).returns("()").stores("0 unowned"),
@@ -88,6 +90,8 @@ enum Action {
     Leave,
     Add,
     Remove,
+    /// `Remove`, where the lost response is that of the mark in the checkpoint.
+    MarkAndRemove,
     Pause,
     Resume,
     SetCount(u32),
@@ -138,6 +142,7 @@ impl Subject for Group {
     fn key(call: Action) -> &'static str {
         match call {
             Load | Save | SetCheckpoint | DeleteCheckpoint => "g#shard#0",
+            MarkAndRemove => "g#shard#1",
             _ => "g#shards",
         }
     }
@@ -153,7 +158,7 @@ impl Subject for Group {
             }
 
             Add => admin.add(["1"]).await.map(debug),
-            Remove => admin.remove(["1"]).await.map(debug),
+            Remove | MarkAndRemove => admin.remove(["1"]).await.map(debug),
             Pause => admin.pause(["0"]).await.map(debug),
             Resume => admin.resume(["0"]).await.map(debug),
             SetCount(count) => admin.set_count(count).await.map(debug),

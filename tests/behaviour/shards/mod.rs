@@ -5,6 +5,7 @@ mod imports;
 mod input;
 mod old_handles;
 mod operators;
+mod removed_names;
 mod stopped_members;
 mod trouble;
 mod work;

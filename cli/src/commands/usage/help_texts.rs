@@ -171,6 +171,7 @@ fn meaning_of_status_1(path: &str) -> Option<&'static str> {
         "jobs cancel" => "There was nothing to cancel",
         "shards owner" => "The shard has no owner",
         "shards checkpoint" => "The shard has no checkpoint",
+        "shards add" => "A shard was removed, and still has its checkpoint",
         "shards pause" | "shards remove" => "The change was undone, or an election with this name has a leader",
         "shards drain" => "The change was undone before it took effect",
         "shards repair" => "You answered no",

@@ -53,6 +53,27 @@ impl GroupChange {
     }
 }
 
+/// The refusal to add `shards`, if one of them was removed and would skip items by its old checkpoint.
+pub(crate) async fn refuse_old_checkpoints(
+    admin: &ShardAdmin,
+    group: &str,
+    shards: &[String],
+) -> Result<Option<RequestOutcome>, Error> {
+    let with_checkpoints = admin.with_old_checkpoints(shards.to_vec()).await?;
+    if with_checkpoints.is_empty() {
+        return Ok(None);
+    }
+
+    let names: Vec<_> = with_checkpoints.iter().map(|shard| shell_quote(shard)).collect();
+    let message = format!(
+        "nothing was added, because these shards were removed and still have their checkpoints: {}. To start one afresh, \
+         first run `shards {} delete-checkpoint SHARD`. To continue from the checkpoints, add --keep-checkpoint",
+        names.join(" "),
+        shell_quote(group)
+    );
+    Ok(Some(RequestOutcome::refused(ErrorKind::Refused, message)))
+}
+
 /// A change that is in the table. The members may not have seen it yet.
 pub(crate) struct GroupRequest {
     admin: ShardAdmin,
