@@ -11,6 +11,7 @@ pub(crate) mod lock;
 pub(crate) mod manual;
 mod member;
 pub(crate) mod operate;
+mod other_mode;
 pub(crate) mod run;
 pub(crate) mod serve;
 pub(crate) mod shards;

@@ -110,7 +110,7 @@ impl From<&LeaderInfo> for Leader {
 }
 
 /// Whether the record is a plain lock: its current or last holder has no candidate name.
-pub(super) fn is_lock(record: &LockRecord) -> bool {
+pub(crate) fn is_lock(record: &LockRecord) -> bool {
     record.candidate_name().is_none() && !record.owner().is_empty()
 }
 

@@ -5,8 +5,8 @@
 
 use dynamo_elector::shards::{GroupStatus, ShardAdmin, ShardState};
 use dynamo_elector::{Error, ErrorKind, Key, LockClient};
-use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{Stream, TryStreamExt};
 
 use super::groups::records::{slot_name, with_partition};
 use super::liveness::{RecordRead, WatchPolicy};
@@ -14,7 +14,7 @@ use super::record::{is_lock, title_of};
 use crate::output::shell_quote;
 
 /// A process that has just been killed must not count as working.
-const UNTIL_HEARTBEAT: WatchPolicy = WatchPolicy { needs_heartbeat: true, ..WatchPolicy::IN_DOUBT };
+pub(crate) const UNTIL_HEARTBEAT: WatchPolicy = WatchPolicy { needs_heartbeat: true, ..WatchPolicy::IN_DOUBT };
 
 /// The state of the group of shards that has the name of an election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,18 +46,24 @@ impl SameNameGroup {
 
 /// Whether a member may be alive, and a shard is running or may start.
 async fn is_working(locks: &LockClient, group: &Key, status: &GroupStatus) -> Result<bool, Error> {
+    watch_members(locks, group, status).try_any(|read| std::future::ready(!read.liveness().is_vacant())).await
+}
+
+/// Watches the lease of each member until a heartbeat or its expiry. Watches none if all shards are paused and have
+/// stopped.
+pub(crate) fn watch_members(
+    locks: &LockClient,
+    group: &Key,
+    status: &GroupStatus,
+) -> impl Stream<Item = Result<RecordRead, Error>> {
     let has_stopped = status.map.shards().all(|shard| shard.state == ShardState::Paused && shard.owner.is_none());
-    if has_stopped {
-        return Ok(false);
-    }
 
     let watch = |slot| async move {
         let key = with_partition(group, &slot_name(group.partition(), slot));
         RecordRead::watch(locks, &key, UNTIL_HEARTBEAT).await
     };
-    let holders = status.members.iter().filter(|member| member.owner.is_some());
-    let watches: FuturesUnordered<_> = holders.map(|member| watch(member.slot)).collect();
-    watches.try_any(|read| std::future::ready(!read.liveness().is_vacant())).await
+    let holders = status.members.iter().filter(|member| !has_stopped && member.owner.is_some());
+    holders.map(|member| watch(member.slot)).collect::<FuturesUnordered<_>>()
 }
 
 /// Says that the group `name` is working, and which verbs apply to it.

@@ -163,6 +163,8 @@ fn looks_for_same_name(line: &str, request: &str) -> bool {
     let key = match line.split(' ').collect::<Vec<_>>()[..] {
         ["pause" | "resume", name, ..] => format!("{name}#shards"),
         ["shards", name, "pause" | "remove", ..] => name.to_owned(),
+        ["run", "--name", name, ..] if line.contains("--shard") => name.to_owned(),
+        ["run", "--name", name, ..] => format!("{name}#shards"),
         _ => return false,
     };
     request.contains("GetItem") && request.ends_with(&format!("{key:?}"))
@@ -208,7 +210,9 @@ fn services_work_under_their_policies() {
         service.signal(Signal::TERM);
         service.ended();
 
-        assert_nothing_denied(&aws);
+        let mut denied = aws.denied();
+        denied.retain(|request| !looks_for_same_name(line, request));
+        assert!(denied.is_empty(), "the policies have denied {denied:?}");
     }
 }
 

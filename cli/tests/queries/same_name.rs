@@ -39,8 +39,10 @@ fn no_verb_is_content_with_the_old_record_while_the_group_works() {
 fn each_surface_objects_while_both_work() {
     let aws = Aws::start();
     let table = &aws.table;
-    let _leader = table.lead("e", "web-1");
     let _member = start_two_shards(table);
+    table.run("shards e pause 0 1").ok();
+    let _leader = table.lead("e", "web-1");
+    table.run("shards e resume 0 1").ok();
 
     assert_contains(table.run("doctor e").ends_with(exit::NO).stdout, "both an election and a group of shards");
     let viewer = Viewer::new(&aws);
@@ -63,6 +65,60 @@ fn each_surface_objects_while_both_work() {
     assert_contains(report["message"].as_str().unwrap(), "web-1 has stopped its work");
 
     table.run("shards e pause 1").ok();
+}
+
+#[test]
+fn run_refuses_to_start_beside_the_other_mode() {
+    for (old, new, cause) in [("", "--shards 1", "running as an election"), ("--shards 1", "", "as a group of shards")]
+    {
+        let _case = case!(old, new);
+        let aws = Aws::start();
+        let start = |options: &str| aws.command(&format!("--timing fast run --name billing {options} -- sh work"));
+        aws.write("work", "echo runs >> worked; exec sleep 600");
+        aws.assume("candidate shard-member");
+        let _old = Running::start(start(old));
+        aws.table.wait_for_line("worked", "runs");
+
+        let mut new = aws.table.logged(start(new));
+
+        assert_eq!(new.code(), exit::OWN_ERROR);
+        aws.table.wait_for_line("output", cause);
+        assert_eq!(aws.table.lines("worked").len(), 1);
+    }
+}
+
+#[test]
+fn shards_start_beside_a_killed_leader_a_lock_and_cron() {
+    #[derive(Debug)]
+    enum Holder {
+        KilledLeader,
+        Lock,
+        Cron,
+    }
+
+    for holder in [Holder::KilledLeader, Holder::Lock, Holder::Cron] {
+        let _case = case!(holder);
+        let table = Place::with_table();
+        table.write("crontab", "* * * * * * * echo ran >> job\n");
+        let _holder = match holder {
+            Holder::KilledLeader => {
+                table.lead_and_crash("e", "web-1");
+                None
+            }
+            Holder::Lock => {
+                let lock = Running::start(table.command("lock e -- sleep 600"));
+                wait_until_held(&table, "e");
+                Some(lock)
+            }
+            Holder::Cron => {
+                let cron = Running::start(table.command("cron --name e crontab"));
+                table.wait_for_line("job", "ran");
+                Some(cron)
+            }
+        };
+
+        start_two_shards(&table);
+    }
 }
 
 /// The service has moved back from shards to an election, and the group's members have left or were killed.
