@@ -77,8 +77,8 @@ fn send(
     tokio::spawn(async move { routes.oneshot(request).await.unwrap() })
 }
 
-/// The client of a leader, that leader, and a follower.
-async fn leader_and_follower() -> (TestClient, Elector, Elector) {
+/// The clients of a leader and a follower, and those two electors.
+async fn leader_and_follower() -> ([TestClient; 2], Elector, Elector) {
     let [one, two] = candidate().pair().await;
     let leader = Elector::builder(&one, "e").advertise("http://leader").build().unwrap();
     leader.start(Idle).unwrap();
@@ -87,7 +87,7 @@ async fn leader_and_follower() -> (TestClient, Elector, Elector) {
     let follower = Elector::builder(&two, "e").build().unwrap();
     follower.start(Idle).unwrap();
     wait_for("the follower to see the leader", follower.wait_for_leader()).await.unwrap();
-    (one, leader, follower)
+    ([one, two], leader, follower)
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +95,7 @@ async fn request_stops_before_the_next_leader_begins() {
     for slow_part in [SlowPart::Upload, SlowPart::Handler] {
         for term_end in [TermEnd::Outage, TermEnd::Deploy] {
             let _case = case!(slow_part, term_end);
-            let (locks, leader, follower) = leader_and_follower().await;
+            let ([locks, _rival], leader, follower) = leader_and_follower().await;
             let last_step = LastStep::default();
             let response = send(&leader, slow_part, 300, &last_step);
             sleep(500).await;
@@ -120,7 +120,7 @@ async fn request_stops_before_the_next_leader_begins() {
 async fn request_that_ends_in_the_drain_is_served() {
     for slow_part in [SlowPart::Upload, SlowPart::Handler] {
         let _case = case!(slow_part);
-        let (_locks, leader, _follower) = leader_and_follower().await;
+        let (_clients, leader, _follower) = leader_and_follower().await;
         let response = send(&leader, slow_part, 45, &LastStep::default());
         sleep(500).await;
 
@@ -132,7 +132,7 @@ async fn request_that_ends_in_the_drain_is_served() {
 
 #[tokio::test(start_paused = true)]
 async fn request_outlasts_a_lease_and_a_short_outage() {
-    let (locks, leader, _follower) = leader_and_follower().await;
+    let ([locks, _rival], leader, _follower) = leader_and_follower().await;
     let response = send(&leader, SlowPart::Handler, 300, &LastStep::default());
 
     cut(&locks.faults);
@@ -144,7 +144,7 @@ async fn request_outlasts_a_lease_and_a_short_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_redirects_before_it_reads_the_body() {
-    let (_locks, _leader, follower) = leader_and_follower().await;
+    let (_clients, _leader, follower) = leader_and_follower().await;
     let last_step = LastStep::default();
 
     let response = send(&follower, SlowPart::Upload, 300, &last_step).await.unwrap();
