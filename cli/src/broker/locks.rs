@@ -16,7 +16,7 @@ use crate::input::slot_keys;
 
 /// How long a request may keep watching beyond its `wait`. That is enough for a lease of 10 s, and less than the 15 s
 /// after which the Python and Node.js clients give up. With a longer lease, the client is told to ask again.
-const MAX_EXTRA_WAIT: Duration = Duration::from_secs(13);
+pub(super) const MAX_EXTRA_WAIT: Duration = Duration::from_secs(13);
 
 impl Broker {
     /// Acquires a lock for a client. Dropping the future cancels the request.

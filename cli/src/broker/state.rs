@@ -57,6 +57,8 @@ pub(super) struct BrokerState {
 #[derive(Debug)]
 pub(super) enum ClientMessage {
     Renew(oneshot::Sender<Option<RenewalReply>>),
+    /// The client's process is about to exit in an orderly way. The request is answered when the sender is dropped.
+    AnnounceExit(oneshot::Sender<()>),
     /// The request is answered when `waiting` is dropped.
     Release {
         has_failed: bool,
@@ -115,7 +117,7 @@ pub(crate) enum AcquireError {
         holder: Option<String>,
         is_paused: bool,
     },
-    /// The holder of the lock is silent, but this process has not watched it for a whole lease yet.
+    /// The holder is silent, but this process has not watched it for a whole lease yet.
     HolderMayBeDead,
     Closing,
     Failed {
@@ -177,16 +179,25 @@ impl Broker {
         renewed.await.ok()?
     }
 
+    /// Notes that the end of the process to which a lease is bound will be no failure.
+    pub(crate) async fn announce_exit(&self, id: Uuid) {
+        let (waiting, noted) = oneshot::channel();
+        self.send_to_lease(id, ClientMessage::AnnounceExit(waiting));
+        _ = noted.await;
+    }
+
     /// Releases a client's lease. Waits for the write to the table, but for one operation timeout at most.
     pub(crate) async fn release(&self, id: Uuid, has_failed: bool) {
         let (waiting, released) = oneshot::channel();
-        let message = ClientMessage::Release { has_failed, waiting };
-        // If the lease has already ended, the message is dropped, which ends the wait below immediately.
-        match self.state().leases.get(&id) {
-            Some(lease) => _ = lease.send(message),
-            None => drop(message),
-        }
+        self.send_to_lease(id, ClientMessage::Release { has_failed, waiting });
         _ = tokio::time::timeout(self.locks.timing().operation_timeout(), released).await;
+    }
+
+    /// If the lease has already ended, the message is dropped, which ends the wait for its answer immediately.
+    fn send_to_lease(&self, id: Uuid, message: ClientMessage) {
+        if let Some(lease) = self.state().leases.get(&id) {
+            _ = lease.send(message);
+        }
     }
 
     /// Refuses further requests, tells all clients to stop, and waits until their leases are released.

@@ -1,7 +1,10 @@
 //! Wins terms for clients. The sidecar campaigns only while a client waits, and gives each term to that one client.
 //!
-//! A term whose client stops renewing is recorded as failed. The sidecar then lets other machines go first, so its own
-//! next client can lead only a few seconds later.
+//! A term whose client stops renewing or dies is recorded as failed. The sidecar then lets other machines go first, so
+//! its own next client can lead only a few seconds later.
+//!
+//! As with [locks](super::locks), a request keeps watching beyond its `wait` if the leader's last heartbeat looks a lease
+//! old.
 //!
 //! The HTTP paths for elections also serve these elections, with `?name=`, except for the event streams. Paths such as
 //! `/leader` report a `valid_for_ms` of 0 for them, because only the client that holds the term may act. With the
@@ -10,18 +13,20 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Elector, EndReason, ErrorKind, Leadership, Transition, WorkResult};
+use dynamo_elector::{Elector, EndReason, ErrorKind, Key, Leadership, Transition, WorkResult};
 use futures::future::join_all;
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::{Mutex, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::lease_task::{ClientLeaseEnd, GrantedLease, LeaseOffer};
 use super::limits::{LimitExceeded, MAX_ELECTIONS};
+use super::locks::MAX_EXTRA_WAIT;
 use super::state::{
     AcquireError, AdmissionPermit, Broker, ClientElection, LeaseRequest, lease_ended_early, on_limit_exceeded,
 };
+use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 
 /// The shortest time between the starts of two clients' turns in one election. Without it, two clients whose work
 /// returns immediately would write to the table without a pause.
@@ -45,6 +50,7 @@ impl Broker {
         let attempt_time = self.locks.timing().operation_timeout();
         let is_first_in_line = election.turn.try_lock().is_ok();
         let wait = if is_first_in_line { request.wait.max(attempt_time) } else { request.wait };
+        let answer_by = Instant::now() + request.wait + MAX_EXTRA_WAIT;
 
         let given_up = CancellationToken::new();
         let (reply, offer) = oneshot::channel();
@@ -60,11 +66,47 @@ impl Broker {
                 std::future::pending::<()>().await;
             }
         };
+        let refusal = async {
+            sleep(wait).await;
+            let has_leader = matches!(
+                why_not_elected(&election.elector()),
+                AcquireError::Held { holder: Some(_), is_paused: false }
+            );
+            if has_leader && timeout_at(answer_by, self.outlast_silent_leader(&election.elector())).await.is_err() {
+                return AcquireError::HolderMayBeDead;
+            }
+            why_not_elected(&election.elector())
+        };
         tokio::select! { biased;
             () = self.closing.cancelled() => Err(AcquireError::Closing),
             offer = offer => offer.ok().and_then(LeaseOffer::take).ok_or_else(lease_ended_early),
-            () = sleep(wait) => Err(why_not_elected(&election.elector())),
+            refusal = refusal => Err(refusal),
             () = permanent_error => Err(why_not_elected(&election.elector())),
+        }
+    }
+
+    /// Gives the campaign the time to take over from a leader whose last heartbeat looks a lease old. Returns after one
+    /// read if the leader looks alive, and otherwise at its next heartbeat.
+    async fn outlast_silent_leader(&self, elector: &Elector) {
+        if elector.status().latest().is_leader() {
+            return;
+        }
+
+        // The campaign reads the same record, and its status reports any error.
+        let key = Key::from(elector.name());
+        let Ok(first) = RecordRead::fetch(&self.locks, &key, None).await else { return };
+        let read = match first.liveness() {
+            Liveness::Alive | Liveness::Free => Ok(first),
+            Liveness::Silent | Liveness::Unknown => {
+                first.watch_further(&self.locks, &key, WatchPolicy::TO_BE_CERTAIN).await
+            }
+        };
+        let Ok(read) = read else { return };
+
+        // If the record names this process, the campaign has won, and the lease is on its way to the client.
+        let is_own = read.record.as_ref().is_some_and(|record| record.owner() == self.locks.owner());
+        if read.liveness() == Liveness::Silent || is_own {
+            sleep(self.locks.timing().operation_timeout()).await;
         }
     }
 
@@ -232,6 +274,7 @@ async fn wait_for_release(transitions: impl Stream<Item = Transition>) -> Option
 fn work_result(end: &ClientLeaseEnd) -> WorkResult {
     match end {
         ClientLeaseEnd::Released { has_failed: true, .. } => Err("the client's work has failed".into()),
+        ClientLeaseEnd::Died => Err("the client's process has ended without releasing its term".into()),
         ClientLeaseEnd::Expired => Err("the client has stopped renewing".into()),
         ClientLeaseEnd::Released { has_failed: false, .. } | ClientLeaseEnd::Exited | ClientLeaseEnd::Over => Ok(()),
     }

@@ -40,11 +40,11 @@ impl Sidecar {
     }
 }
 
-/// The test renews no lease, like a client that hangs. A sidecar then keeps only a lock that was requested with
-/// `settle` and without `ttl`, on a connection that is still open. The sidecar must also run with `--for-process`, and
-/// its stdin must be open. The lease `hung` meets all these conditions, and each other lease violates one.
+/// The test renews no lease, like a client that hangs. A sidecar then keeps only a lease that was requested with
+/// `settle` and without `ttl`, on a connection that is still open. The sidecar must also run with `--for-process`. The
+/// leases `hung`, `term` and `dismissed` meet all these conditions, and each other lease violates one.
 #[test]
-fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
+fn only_a_lease_without_ttl_whose_connection_is_open_outlasts_a_hang() {
     let place = Place::with_table();
     let sidecar = Sidecar::start(&place);
     let mut dismissed = Sidecar::start(&place);
@@ -56,17 +56,21 @@ fn only_a_lock_without_ttl_whose_connection_is_open_outlasts_a_hang() {
         // Without the parameter `settle`, an open connection does not keep the lease alive.
         sidecar.post("/v1/locks?name=untied"),
         sidecar.post("/v1/terms?name=term&settle=0&wait=10"),
+        sidecar.post("/v1/terms?name=term-ttl&settle=0&wait=10&ttl=10"),
         dismissed.post("/v1/locks?name=dismissed&settle=0"),
     ];
     let _shared_connection = shared.server.open("POST /v1/locks?name=shared&settle=0", "").unwrap();
     // A client tells its sidecar to shut down by closing the sidecar's stdin.
     drop(dismissed.process.0.stdin.take());
     drop(sidecar.post("/v1/locks?name=closed&settle=0"));
+    drop(sidecar.post("/v1/terms?name=term-closed&settle=0&wait=10"));
 
-    for name in ["closed", "ttl", "untied", "term", "dismissed", "shared"] {
+    for name in ["closed", "ttl", "untied", "term-ttl", "term-closed", "shared"] {
         wait_until(name, || place.state(name) == "released");
     }
-    assert_eq!(place.state("hung"), "held");
+    for name in ["hung", "term", "dismissed"] {
+        assert_eq!(place.state(name), "held", "{name}");
+    }
     let (renewal, _) = sidecar.post(&format!("/v1/leases/{}/renew", hung["id"].as_str().unwrap()));
     assert_eq!(renewal["stop"], false, "{renewal}");
 }
