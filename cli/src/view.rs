@@ -34,6 +34,7 @@ pub(crate) mod requests;
 pub(crate) mod same_name;
 pub(crate) mod scan;
 pub(crate) mod schedules;
+mod slow_stop;
 mod snapshot;
 mod table;
 mod table_reads;

@@ -9,6 +9,7 @@ use super::failed_terms;
 use super::liveness::{Liveness, RecordRead};
 use super::problem::Problem;
 pub(crate) use super::process_title::{title, title_of};
+use super::slow_stop;
 use crate::connect::StoreOptions;
 use crate::output::{ErrorText, ago, format_duration, millis, ms_since, shell_quote};
 
@@ -48,7 +49,7 @@ pub(crate) struct RecordView {
     /// Why the election needs an operator's attention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
-    /// A sentence about the last leader, if that leader has left and no successor has followed.
+    /// A sentence about a leader that is stopping, or that has left without a successor.
     #[serde(skip)]
     pub(crate) stopped: Option<String>,
     /// Whether the record is a plain lock instead of an election.
@@ -212,7 +213,7 @@ impl RecordView {
         let Some(record) = &read.record else { return Self::absent(name) };
         let (state, problem) = match liveness {
             Liveness::Free => (RecordState::Released, failed_terms::find_problem(record, &[])),
-            Liveness::Alive => (RecordState::Held, None),
+            Liveness::Alive => (RecordState::Held, slow_stop::problem(record)),
             // An expired lock is simply free, and a paused election is not expected to have a leader.
             Liveness::Silent if is_lock(record) || record.pause().is_some() => (RecordState::Expired, None),
             Liveness::Silent => (RecordState::Expired, expired_problem(read)),
@@ -227,6 +228,10 @@ impl RecordView {
             Liveness::Silent => (None, Leader::from_read(read)),
             Liveness::Free => (None, None),
         };
+        let stopped = match liveness {
+            Liveness::Alive => slow_stop::stopping_text(record),
+            _ => stopped_problem(record).map(|problem| problem.what),
+        };
 
         Self {
             name: Some(name.to_owned()),
@@ -239,7 +244,7 @@ impl RecordView {
             pause: record.pause().cloned(),
             error: None,
             problem: problem.map(|problem| problem.to_string()),
-            stopped: stopped_problem(record).map(|problem| problem.what),
+            stopped,
             is_lock: is_lock(record),
             version: Some(record.version().to_owned()),
             written: read.written_text(),

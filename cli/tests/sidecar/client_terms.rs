@@ -1,5 +1,6 @@
 //! Terms that `serve --for-clients` wins on behalf of individual clients.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::checks::case;
@@ -127,6 +128,68 @@ fn client_that_stops_on_request_hands_off_at_once() {
         Instant::now() < lease.promised_until,
         "the sidecar has waited for its promise to a client that had stopped"
     );
+}
+
+#[test]
+fn work_that_does_not_stop_keeps_its_term_and_shows() {
+    let place = Place::new();
+    let one = sidecar(&place, "one");
+    let mut lease = Lease::take(&one.server, &format!("{WAIT_FOR_TERM}&ttl=3s"));
+    let has_returned = AtomicBool::new(false);
+
+    std::thread::scope(|scope| {
+        // The client renews even after its promises have ended. It also gives up, so that a failed check ends the test.
+        scope.spawn(|| {
+            let began = Instant::now();
+            while !has_returned.load(Ordering::Relaxed) && began.elapsed() < Duration::from_secs(60) {
+                lease.renew();
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        });
+
+        let handoff = place.run("hand-off billing --wait 6s").ends_with(2);
+        assert!(handoff.stdout.contains("or end its process"), "{handoff:?}");
+        assert!(handoff.stdout.contains("`unlock billing --fencing-token 1`"), "{handoff:?}");
+        place.wait_for_line("one.log", "billing: the client's work was asked to stop");
+
+        let status = place.run("status billing --json").ok().json();
+        assert!(status["problem"].to_string().contains("one was asked to stop"), "{status}");
+        let pause = place.run("pause billing --yes --wait 0").ends_with(2);
+        assert!(pause.stdout.contains("or end its process"), "{pause:?}");
+        has_returned.store(true, Ordering::Relaxed);
+    });
+
+    assert_eq!(lease.renew(), Renewal::Lost, "a renewal after the drain earns no time");
+    lease.release("");
+    assert_eq!(place.state("billing"), "released");
+}
+
+#[test]
+fn first_request_gets_the_term_of_a_long_dead_sidecar() {
+    let place = Place::new();
+    let one = sidecar(&place, "one");
+    Lease::take(&one.server, TRY_TERM);
+    one.signal(Signal::KILL);
+    // `status --verify` returns only when the lease has expired.
+    place.run("status billing --verify").ends_with(1);
+
+    let two = sidecar(&place, "two");
+
+    assert_eq!(Lease::take(&two.server, TRY_TERM).fencing_token, 2);
+}
+
+#[test]
+fn live_leader_adds_no_wait() {
+    // A request that waited for the next heartbeat would get `may_be_dead` long before it.
+    let place = Place::new();
+    let one = place.serve("one", &["--for-clients", "billing", "--lease", "5m"]);
+    let two = sidecar(&place, "two");
+    let _lease = Lease::take(&one.server, &format!("{WAIT_FOR_TERM}&ttl=5m"));
+
+    let refused = two.server.post(TRY_TERM);
+
+    assert_status(&refused, 409);
+    assert_eq!(refused.json()["holder"], "one");
 }
 
 #[test]

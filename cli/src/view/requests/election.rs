@@ -19,6 +19,7 @@ use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::{author, title_of};
 use crate::view::same_name::{SameNameGroup, hint_at_working_group, working_group_text};
+use crate::view::slow_stop;
 
 /// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
 /// the same time.
@@ -291,13 +292,19 @@ impl ElectionRequestRunner {
                 ));
             }
             if self.wait.is_over() {
+                let running = with_ways_out(running, &record);
                 break RequestOutcome::in_progress(format!("{paused}, but {running}"));
             }
 
-            self.wait.report(&running);
+            self.report(running, &record);
             record = self.read_again().await?.context("the record was deleted")?;
         };
         Ok(OutcomeWithRecord::unwatched(outcome, record))
+    }
+
+    fn report(&mut self, progress: String, record: &LockRecord) {
+        let progress = if slow_stop::is_overdue(record) { with_ways_out(progress, record) } else { progress };
+        self.wait.report(&progress);
     }
 
     async fn read_again(&self) -> Result<Option<LockRecord>, Error> {
@@ -345,7 +352,7 @@ impl ElectionRequestRunner {
             if reaction == LeaderReaction::Ignores {
                 return why_ignored(&record);
             }
-            self.wait.report(&handoff_progress(&record));
+            self.report(handoff_progress(&record), &record);
         }
     }
 
@@ -353,7 +360,7 @@ impl ElectionRequestRunner {
         let (outcome, record) = match result {
             Handoff::InProgress(record) => {
                 return Ok(OutcomeWithRecord::unwatched(
-                    RequestOutcome::in_progress(handoff_progress(&record)),
+                    RequestOutcome::in_progress(with_ways_out(handoff_progress(&record), &record)),
                     record,
                 ));
             }
@@ -432,6 +439,14 @@ fn leads_text(leader: &str, record: &LockRecord) -> String {
         Some(token) => format!("{leader} leads, fencing token {token}"),
         None => format!("{leader} leads"),
     }
+}
+
+/// Adds what the operator can do, if the leader has begun to stop and still holds its lease.
+fn with_ways_out(progress: String, record: &LockRecord) -> String {
+    if record.ending().is_none() || record.is_expired() {
+        return progress;
+    }
+    format!("{progress}. {}", slow_stop::ways_out(record))
 }
 
 /// Describes the progress of a handoff whose successor has not begun its term yet.
