@@ -49,6 +49,7 @@ FORMS = {
     "threads sleep": (PRELUDE + THREADS, "if not lock.sleep(0): break"),
     "node sleep": (NODE, "if (!(await lock.sleep(0))) break;"),
     "node ensure": (NODE, "await lock.sleep(0); lock.ensure(1000);"),
+    "node only ensure": (NODE, "lock.ensure(1000);"),
     "node signal": (NODE, "await lock.sleep(0); if (lock.stopping.aborted) break;"),
 }
 

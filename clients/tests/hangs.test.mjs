@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { mkdtempSync, readFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -41,7 +42,7 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
     assert.equal(await other.withLock("k", {}, token), 2);
   });
 
-  for (const [method, options] of [["withLock", "ttlMs: 10000"], ["withLock", "watchdogMs: 1000"], ["withTerm", ""]]) {
+  for (const [method, options] of [["withLock", "ttlMs: 10000"], ["withLock", "watchdogMs: 1000"], ["withTerm", "ttlMs: 10000"]]) {
     test(`loses it while blocked in ${method} with { ${options} }`, async (context) => {
       const script = `await elector.${method}("k", { waitMs: 20000, ${options} }, block).catch((it) => console.log(it.name));`;
       const { holder, other, next } = await hold(context, script);
@@ -50,6 +51,26 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
       assert.equal(await next(), "Lost");
     });
   }
+
+  test("confirms 200 locks after a long step through one thread, which does not delay the exit", async (context) => {
+    const script = `let threads = 0;
+      process.on("worker", () => threads++);
+      const locks = [];
+      const nest = () => elector.withLock("k" + locks.length, { waitMs: 60_000 }, (lock) => (locks.push(lock) < 200 ? nest() : step()));
+      function step() {
+        block();
+        for (const lock of locks) lock.ensure(1000);
+      }
+      console.log(await nest().then(() => "threads: " + threads, String));`;
+    const { holder, next } = await hold(context, script);
+    const exited = once(holder, "exit");
+
+    await delay(12_000);
+    holder.stdin.end();
+
+    assert.equal(await next(), "threads: 1");
+    assert.deepEqual(await exited, [0, null]);
+  });
 
   test("loses it while suspended", async (context) => {
     const script = `await elector.withLock("k", {}, block).catch((error) => console.log(error.name));`;

@@ -106,13 +106,42 @@ def hang_ends_what_has_its_own_limit():
             holder = start_holder(fleet, f"with Elector().{kind}('k', wait=60, {options}): say('held'); hang(600)")
             assert (start_rival(fleet, kind).wait(), holder.poll()) == (0, None)
 
-    list(ThreadPoolExecutor(3).map(check, ["lock", "lock", "term"], [f"ttl={LEASE}", "watchdog=600", ""]))
+    options = [f"ttl={LEASE}", "watchdog=600"]
+    list(ThreadPoolExecutor(4).map(check, ["lock", "lock", "term", "term"], options * 2))
 
 
 def lost_lock_without_a_block_expires():
+    learn = "lock.lost.wait(); say('held'); time.sleep(600)"
     with new_fleet() as fleet:
-        start_holder(fleet, "lock = Elector().lock('k'); lock._holding.lose('simulated'); say('held'); time.sleep(600)")
+        start_holder(fleet, "lock = Elector().lock('k'); lock._holding.lose('simulated')\n" + learn)
         assert start_rival(fleet).wait() == 0
+
+
+def closed_event_loop_loses_its_lock_and_a_stopped_one_keeps_it():
+    script = """
+async def main():
+    async with AsyncElector().lock('k'):
+        loop.stop()
+        await asyncio.sleep(600)
+loop = LIBRARY.new_event_loop()
+task = loop.create_task(main())
+loop.run_forever()
+"""
+
+    def closed(library):
+        with new_fleet() as fleet:
+            source = script.replace("LIBRARY", library) + "loop.close(); say('held'); time.sleep(600)"
+            start_holder(fleet, source, "import uvloop\n")
+            assert start_rival(fleet).wait() == 0
+
+    def stopped(library):
+        source = script.replace("LIBRARY", library) + f"say('held'); time.sleep({2 * LEASE}); say('still held')"
+        hang_admits_no_second_holder(source, "import uvloop\n")
+
+    with ThreadPoolExecutor(4) as threads:
+        runs = [threads.submit(check, library) for check in [closed, stopped] for library in ["asyncio", "uvloop"]]
+    for run in runs:
+        run.result()
 
 
 def killed_hanging_holder_is_released():
@@ -147,23 +176,24 @@ except Lost as error: say(error)
         assert said(fleet)[1] == "rival" and "suspended or blocked" in said(fleet)[2], said(fleet)
 
 
-def first_request_gets_the_lock_of_a_dead_holder(lease=16):
+def first_request_gets_the_lease_of_a_dead_holder(lease=16):
     """The lease is longer than the time for which the sidecar holds back one response."""
     threads = """
-try: Elector().lock('k').release(); say('got it')
+try: Elector().KIND('k').release(); say('got it')
 except Busy as error: say(error)
 """
     tasks = """
 async def main():
     try:
-        async with AsyncElector().lock('k'): say('got it')
+        async with AsyncElector().KIND('k'): say('got it')
     except Busy as error: say(error)
 asyncio.run(main())
 """
 
-    def check(script):
+    def check(script, kind):
+        script = script.replace("KIND", kind)
         with new_fleet(DYNAMO_ELECTOR_LEASE=f"{lease}s") as fleet:
-            holder = start_holder(fleet, "with Elector().lock('k'): say('held'); time.sleep(3600)")
+            holder = start_holder(fleet, f"with Elector().{kind}('k', wait=60): say('held'); time.sleep(3600)")
             assert start(fleet, script).wait() == 0
             os.kill(*fleet.own_sidecars(of=holder.pid), signal.SIGKILL)
             fleet.kill(holder)
@@ -172,7 +202,7 @@ asyncio.run(main())
             _, while_alive, when_dead = said(fleet)
             assert "held by" in while_alive and when_dead == "got it", said(fleet)
 
-    list(ThreadPoolExecutor(2).map(check, [threads, tasks]))
+    list(ThreadPoolExecutor(3).map(check, [threads, tasks, threads], ["lock", "lock", "term"]))
 
 
 def leader_reports_a_wrong_setting_and_recovers():
@@ -314,9 +344,10 @@ CASES = [
     block_that_runs_on_after_a_loss_keeps_others_out,
     hang_ends_what_has_its_own_limit,
     lost_lock_without_a_block_expires,
+    closed_event_loop_loses_its_lock_and_a_stopped_one_keeps_it,
     killed_hanging_holder_is_released,
     suspended_holder_loses_its_lock,
-    first_request_gets_the_lock_of_a_dead_holder,
+    first_request_gets_the_lease_of_a_dead_holder,
     leader_reports_a_wrong_setting_and_recovers,
     renewed_credentials_arrive,
 ]

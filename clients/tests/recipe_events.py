@@ -476,26 +476,22 @@ def loop_resumes_after_outage_and_lost_lease(replica):
     replica.wait_for_step(after_token=token)
 
 
-def handoff_takes_the_term_from_a_step_longer_than_ttl(replica):
-    replica.start(LONG_STEP)
-    replica.wait_for_step()
+def handoff_waits_for_a_long_step(replica):
+    states_at_effects = []
 
-    replica.fleet.run("hand-off", "billing")
+    def accept():
+        states_at_effects.append(json.loads(replica.fleet.run("status", "billing", "--json").stdout))
+        return 200, b""
 
-    replica.wait_for_log("billing is lost")
-
-
-def handoff_waits_for_a_step_within_ttl_and_lease(replica):
-    replica.edit_recipe("ttl=5", "ttl=40")
-    replica.fleet.variables["DYNAMO_ELECTOR_LEASE"] = "40s"
-    replica.start(LONG_STEP)
+    replica.aws.answer = accept
+    replica.start(2 * LONG_STEP)
     token = replica.wait_for_step()
 
-    replica.fleet.run("hand-off", "billing")
-    replica.wait_for_step(after_token=token)
+    replica.fleet.run("hand-off", "billing", "--wait", "0")
+    status = wait_for("the effect", lambda: states_at_effects, 90)[0]
 
-    assert replica.aws.effects >= 1
-    assert "billing is lost" not in replica.log(), replica.log()
+    assert (status["state"], status["fencing_token"]) == ("held", token), status
+    replica.wait_for_step(after_token=token)
 
 
 # Fenced writes
@@ -521,7 +517,7 @@ def unanswered_write_ends_the_term(replica):
     replica.start(2)
     replica.wait_for_step()
 
-    wait_for("the failed term", lambda: "work_failed" in replica.history(), 60)
+    wait_for("the failed term", lambda: "work_failed" in replica.history(), 90)
     assert re.search("TimeoutError|has shown no life", replica.log()), replica.log()
 
 
@@ -615,6 +611,17 @@ def lost_lock_fails_the_script(replica):
     assert "Lost: customer/7 was lost" in replica.log(), replica.log()
 
 
+def customer_id_is_converted_once(replica):
+    script = f"{SOURCES['handler.py']}\nprint(handler({{'customer': '07'}}, None))\nhandler({{'customer': 7.9}}, None)"
+    replica.path.write_text(script.replace("lock.fencing_token}", "lock.fencing_token, lock.name: customer}"))
+
+    replica.start(0)
+
+    assert replica.process.wait(60) == 1
+    assert "'customer/7': 7}" in replica.log(), replica.log()
+    assert "ValueError" in replica.log(), replica.log()
+
+
 # Shell commands
 
 
@@ -636,8 +643,7 @@ CASES = [
     (step_finishes_in_stopped_idle_worker, [GUNICORN[0]]),
     (loop_resumes_after_outage_and_lost_lease, LOOPS),
     (busy_lock_gives_409_and_lost_lock_a_logged_503, WEB_HANDLERS),
-    (handoff_takes_the_term_from_a_step_longer_than_ttl, [PLAIN]),
-    (handoff_waits_for_a_step_within_ttl_and_lease, [PLAIN]),
+    (handoff_waits_for_a_long_step, [PLAIN, GUNICORN[2], DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
     (step_finishes_after_sigterm, LOOPS),
     (step_finishes_after_sigint, [PLAIN, FASTAPI, DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
     (step_finishes_in_recycled_worker, GUNICORN),
@@ -653,6 +659,7 @@ CASES = [
     (failed_write_ends_the_term, [FENCED_PYTHON, FENCED_NODE]),
     (block_finishes_if_sigterm_is_handled, SCRIPTS),
     (failed_block_fails_the_script, SCRIPTS),
+    (customer_id_is_converted_once, SCRIPTS[2:]),
     (error_of_the_work_is_logged_and_invites_no_retry, WEB_HANDLERS),
     (worker_that_fails_to_start_shows_only_its_own_error, [GUNICORN[0]]),
 ]

@@ -21,7 +21,6 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
-from unittest import mock
 
 from fleet import ROOT, Fleet, metric, relay, wait_for
 
@@ -129,6 +128,31 @@ print(lock.stopping.is_set(), lock.lost.is_set())
             self.fleet.kill(self.sidecar)
         self.assertIn("k is not released", logs.output[0])
 
+    def lock_that_another_has_held(self):
+        """Only the keeper knows of the loss."""
+        lock = self.elector.lock("k", ttl=1, watchdog=0.1)
+        wait_for("the next holder", lambda: self.is_free("k"))
+        return lock
+
+    def test_release_reports_a_loss_once(self):
+        lock = self.lock_that_another_has_held()
+
+        self.assertRaisesRegex(Lost, "k was lost before the work under it had ended", lock.release)
+        lock.release()
+
+    def test_release_reports_no_loss_that_the_work_knows_or_that_follows_its_failure(self):
+        for name, check in [
+            ("ensure", lambda lock: self.assertRaises(Lost, lock.ensure)),
+            ("sleep", lambda lock: self.assertFalse(lock.sleep(0))),
+            ("lost", lambda lock: self.assertTrue(lock.lost.is_set())),
+            ("remaining", lambda lock: self.assertEqual(lock.remaining(), 0)),
+        ]:
+            with self.subTest(name):
+                lock = self.lock_that_another_has_held()
+                check(lock)
+                lock.release()
+        self.lock_that_another_has_held().release(failed=True)
+
     def test_release_inside_the_block_is_no_error(self):
         with self.elector.lock("k") as lock:
             lock.release()
@@ -195,66 +219,43 @@ class Arguments(WithSidecar):
             with self.elector.lock(name) as lock:
                 self.assertEqual(lock.name, text)
 
-    def test_name_whose_equal_has_another_text_gets_one_warning_and_keeps_its_text(self):
+    def test_name_that_may_print_unlike_an_equal_value_is_refused(self):
         class Masked(str):
             def __str__(self):
                 return "masked"
 
-        noon = datetime.fromisoformat("2030-01-01 12:00:00+02:00")
-        for name, text in [
-            (enum.Enum("Job", {"PAYOUT": "payout"}, type=str).PAYOUT, "Job.PAYOUT"),
-            (enum.Enum("Tenant", {"FIRST": 1}, type=int).FIRST, "Tenant.FIRST"),
-            (enum.Flag("Access", {"READ": 1}, type=int).READ, "Access.READ"),
-            (Masked("payout"), "masked"),
-            (True, "True"),
-            (7.0, "7.0"),
-            (Decimal("1.50"), "1.50"),
-            (Fraction(1, 2), "1/2"),
-            (noon, "2030-01-01 12:00:00+02:00"),
-            (noon.timetz(), "12:00:00+02:00"),
-            (bytearray(b"k"), "bytearray(b'k')"),
-        ]:
-            with self.subTest(text):
-                with self.assertLogs("dynamo_elector", "WARNING") as logs:
-                    self.elector.lock(name).release()
-                    with self.elector.lock(name) as lock:
-                        self.assertEqual(lock.name, text)
-
-                self.assertEqual(len(logs.output), 1, logs.output)
-                self.assertIn(f"names the lease {text!r}", logs.output[0])
-
-    def test_name_with_the_plain_text_of_its_value_gets_no_warning(self):
         class Record:
-            def __getattr__(self, field):
-                raise KeyError(field)
-
             def __str__(self):
                 return "customer/7"
 
-        class Ulid:
-            def __float__(self):
-                return 1.0
+        for name in [
+            enum.Enum("Job", {"PAYOUT": "payout"}, type=str).PAYOUT,
+            enum.Enum("Tenant", {"FIRST": 1}, type=int).FIRST,
+            enum.Flag("Access", {"READ": 1}, type=int).READ,
+            Masked("payout"),
+            Record(),
+            True,
+            7.0,
+            Decimal("7"),
+            Fraction(7),
+            datetime(2030, 1, 1),
+            bytearray(b"k"),
+        ]:
+            with self.subTest(repr(name)):
+                self.assertRaisesRegex(TypeError, "Convert it", self.elector.lock, name)
+                self.assertRaisesRegex(TypeError, "Convert it", AsyncElector(self.address).term, name)
 
-            def __str__(self):
-                return "01ARZ3NDEKTSV4RRFFQ69G5FAV"
-
-        class NotATime(datetime):  # as pandas has one
-            def utcoffset(self):
-                raise ValueError("not supported")
-
-        times = [datetime(2030, 1, 1), datetime.fromisoformat("2030-01-01 12:00:00+00:00"), NotATime(2030, 1, 2)]
-        members = [
-            enum.StrEnum("Job", {"PAYOUT": "payout"}).PAYOUT,
-            enum.IntEnum("Tenant", {"FIRST": 1}).FIRST,
-            enum.Enum("Color", {"RED": "red"}).RED,  # It equals only itself.
-        ]
-        for name in ["7.0", b"k", 0, -70, uuid.UUID(int=1), Record(), Ulid(), *times, *members]:
-            with (
-                self.subTest(str(name)),
-                mock.patch("dynamo_elector._ambiguous_types", set()),  # An earlier warning would hide this one.
-                self.assertNoLogs("dynamo_elector"),
-            ):
-                self.elector.lock(name).release()
+    def test_name_with_the_plain_text_of_its_value_keeps_that_text(self):
+        for name, text in [
+            ("7.0", "7.0"),
+            (0, "0"),
+            (-70, "-70"),
+            (2**70, "1180591620717411303424"),
+            (enum.StrEnum("Job", {"PAYOUT": "payout"}).PAYOUT, "payout"),
+            (enum.IntEnum("Tenant", {"FIRST": 1}).FIRST, "1"),
+        ]:
+            with self.subTest(text), self.elector.lock(name) as lock:
+                self.assertEqual(lock.name, text)
 
     def test_decorator_is_refused_and_holds_nothing(self):
         decorator = self.elector.lock("k")

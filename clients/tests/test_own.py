@@ -108,7 +108,7 @@ class Own:
         time.sleep(1)
         self.assertEqual(self.state(), "held")
 
-    def test_next_leader_follows_an_exit_and_no_failure_is_recorded(self):
+    def test_next_leader_follows_an_exit_without_a_release_and_a_failure_is_recorded(self):
         scripts = {
             "python": "Elector().lead('e', lambda term: (print(term.fencing_token, flush=True), term.stopping.wait()),"
             " ttl=3600)\ninput()\nos._exit(0)",
@@ -124,7 +124,35 @@ class Own:
         self.tell(first)
         self.assertEqual(second.stdout.readline(), "2\n")
         print(f"{self.language}: the next leader works {time.monotonic() - ended_at:.2f} s after an exit")
-        self.assertNotIn("work_failed", self.fleet.run("history", "e", "--json").stdout)
+        self.assertEqual(self.end_reason(), "work_failed")
+
+    def end_reason(self):
+        """Of the first term of the election `e`."""
+
+        def read():
+            terms = json.loads(self.fleet.run("history", "e", "--json").stdout)["terms"]
+            return next(term["end_reason"] for term in terms if term["fencing_token"] == 1)
+
+        return wait_for("the end of the term", read)
+
+    def leader(self):
+        """It stops its leader if it gets a line."""
+        process = self.start(
+            python="leader = Elector().lead('e', lambda term: (print(flush=True), term.stopping.wait()))\n"
+            "input()\nleader.stop()",
+            node="const leader = new Elector().lead('e', {}, (term) => (console.log(), term.sleep(1e9)));\n"
+            "await line(); await leader.stop(); process.exit(0);",
+        )
+        self.assertEqual(process.stdout.readline(), "\n")
+        return process
+
+    def test_term_of_a_killed_leader_has_failed(self):
+        self.fleet.kill(self.leader())
+        self.assertEqual(self.end_reason(), "work_failed")
+
+    def test_term_of_a_stopped_leader_has_not_failed(self):
+        self.tell(self.leader())
+        self.assertEqual(self.end_reason(), "work_ended")
 
     def test_dead_sidecar_is_replaced_and_its_leases_are_lost(self):
         process = self.start(

@@ -110,6 +110,21 @@ fn first_ctrl_c_drains_and_a_further_one_ends_a_long_step() {
     });
 }
 
+#[test]
+#[ignore = "needs Go"]
+fn handoff_waits_for_a_step_that_outlasts_the_promise_and_the_ttl() {
+    let place = place_with_step("<-ctx.Done(); time.Sleep(16 * time.Second)");
+    let _one = sidecar(&place, "one");
+    let _two = sidecar(&place, "two");
+    let _first = start_example(&place, "one", "lead", "first");
+    place.wait_for_line("first", "leading with fencing token 1");
+    let _second = start_example(&place, "two", "lead", "second");
+
+    let _operator = Running::start(place.command("hand-off billing"));
+
+    assert_stops_before_next_term(&place, "first", "second", 2);
+}
+
 /// Runs a leader whose work ends with the Go statements of `step`, and stops that leader with SIGTERM. Returns the
 /// errors that the leader has logged.
 fn errors_logged_with_step(step: &str) -> Vec<String> {

@@ -7,6 +7,7 @@ The work of a case is a list of these steps:
 
     sleep S     calls the lease's `sleep`, and returns if the result is false
     ensure S    calls the lease's `ensure`
+    check       calls `ensure`, and swallows `Lost`
     idle S      waits without the lease, and lets others run
     block S     holds up the whole interpreter or event loop
     await E     waits for the lease's event `stopping` or `lost`
@@ -94,7 +95,7 @@ CANCELS = "Only asyncio can interrupt the work."
 LEAVES_TO_KEEPER = "Python gives an unused lease back in the background, because Ctrl-C must not wait for that."
 RELEASES_FIRST = "`onError` may end the process, so Node releases first."
 NO_BUSY_LOOP = "Threads have no event loop that other code could keep busy."
-ASKS_IN_ENSURE = "Python's `ensure` can wait for the sidecar. In Node, only `sleep` can."
+THREAD_RENEWS = "A thread renews between the steps anyway."
 SENDS_IMMEDIATELY = "Python sends a request as soon as it has connected, so its connections are never idle."
 MUST_NOT_AWAIT_STOP = "Node can't tell who calls `stop`, so its manual says that the work must not await it."
 
@@ -196,7 +197,7 @@ RENEWING = [
         pauses={0.1: 0.6},
         renew={0: promise(2, after=0.7)},
         differs={"threads": None, "asyncio": None},
-        why="Only Node's `sleep` repeats a renewal, because its `ensure` can't.",
+        why="Only Node's `sleep` repeats a renewal.",
     ),
 ]
 
@@ -277,6 +278,37 @@ LOSING = [
         differs={"asyncio": "0 acquire, 2 renew, 4 cancelled, 4 release, 4 Lost"},
         why=CANCELS,
     ),
+    *(
+        Case(
+            f"{call} is renewed after its loss until the work returns",
+            "idle 9, step",
+            "0 acquire, 2 renew, 2 renew, 4 renew, 6 renew, 8 renew, 9 step, 9 release, 9 Lost",
+            call=call,
+            renew={0: GONE},
+            differs={"asyncio": None},
+            why=CANCELS,
+        )
+        for call in ["lock", "term"]
+    ),
+    Case(
+        "renewals after a loss suit a short ttl",
+        "idle 1.1",
+        "0 acquire, 0.25 renew, 0.25 renew, 0.5 renew, 0.75 renew, 1 renew, 1.1 release, 1.1 Lost",
+        options={"ttl": 1},
+        acquire={0: grant(1)},
+        renew={0: GONE},
+        differs={"asyncio": None},
+        why=CANCELS,
+    ),
+    Case(
+        "watchdog ends the renewals after a loss, also if the work swallows Lost",
+        "idle 3, check, " * 5 + "step",
+        "0 acquire, 2 renew, 2 renew, 4 renew, 15 step, 15 release, 15 Lost",
+        options={"watchdog": 5},
+        renew={0: GONE},
+        differs={"asyncio": None},
+        why=CANCELS,
+    ),
     Case(
         "long sleep and ensure are signs of life",
         "sleep 20, idle 2, ensure 0, idle 2.5, step",
@@ -293,12 +325,20 @@ BLOCKING = [
         "block 30, sleep 0, ensure 3, step",
         "0 acquire, 30 step, 30 release, 30 done",
     ),
+    Case("ensure after a long step", "block 30, ensure 3, step", "0 acquire, 30 step, 30 release, 30 done"),
+    Case("signal is read after a long step", "block 30, watch, step", "0 acquire, 30 step, 30 release, 30 done"),
     Case(
-        "ensure after a long step",
-        "block 30, ensure 3, step",
-        "0 acquire, 30 step, 30 release, 30 done",
-        differs={"node": "0 acquire, 30 release, 30 Lost"},
-        why=ASKS_IN_ENSURE,
+        "ensure renews between blocking steps",
+        "block 4, ensure 0, block 4, ensure 0",
+        "0 acquire, 4 renew, 8 renew, 8 release, 8 done",
+        differs={"threads": None},
+        why=THREAD_RENEWS,
+    ),
+    Case(
+        "silent sidecar has a second to confirm the lease to ensure",
+        "block 30, ensure 0, step",
+        "0 acquire, 31 release, 31 Lost",
+        renew={0: SILENCE},
     ),
     Case(
         "no step follows a long step in which the lease was lost",
@@ -322,8 +362,6 @@ BLOCKING = [
         "other lease with a signal in use, after a long step",
         "watch, block 30, idle 2.5, ensure 1, step",
         "0 acquire, 32.5 step, 32.5 release, 32.5 done",
-        differs={"node": "0 acquire, 32.5 release, 32.5 Lost"},
-        why="Node must fire the signal before other code runs, and can't wait for the sidecar there.",
     ),
     Case(
         "request that is sent late on a busy event loop gets its time",
@@ -600,8 +638,8 @@ def renews_after_recovery(seconds: float) -> Case:
         stagger=2.5 + seconds,
         acquire={0: grant(4), 2.5: grant(3)},
         renew={0: SILENCE, 2.5: promise(3)},
-        differs={"threads": None, "node": None},
-        why=f"{ASKS_IN_ENSURE} A thread renews between the steps anyway.",
+        differs={"threads": None},
+        why=THREAD_RENEWS,
     )
 
 
@@ -673,14 +711,20 @@ CONCURRENT = [
         renew={0: promise(after=0.8)},
     ),
     Case(
+        "slow sidecar holds up the ensure of all overdue leases for one answer",
+        "idle 1, ensure 1, step",
+        "0 acquire, <4.4 step, release, done",
+        blocks=20,
+        pauses={0.5: 3},
+        renew={0: promise(after=0.8)},
+    ),
+    Case(
         "sidecar that was silent a while ago is asked again before a loss",
         "idle 1, ensure 1, idle 0.1, ensure 7, step",
         "0 acquire, step, release, done",
         blocks=2,
         pauses={0.5: 3, 4.55: 2.5},
         renew={0: SILENCE, 5: promise()},
-        differs={"node": None},
-        why=ASKS_IN_ENSURE,
     ),
     *(renews_after_recovery(seconds) for seconds in [0.1, 60]),
 ]

@@ -8,6 +8,7 @@ import net from "node:net";
 import { json } from "node:stream/consumers";
 import { scheduler, setImmediate as runMicrotasks } from "node:timers/promises";
 import vm from "node:vm";
+import workerThreads from "node:worker_threads";
 
 /** No case takes this long. */
 const END_OF_TIME_MS = 1_000_000;
@@ -141,12 +142,30 @@ class Connection extends Stream {
     }
     world.note(name, request.includes("failed=true") ? "release failed" : kind);
 
-    const answer = byTime(world.case[kind]).findLast(({ fromMs }) => fromMs <= world.nowMs).value;
+    const answer = answerTo(kind);
     this.#later(answer.after * 1000, () => {
       this.#later(0, () => this.emit("end"));
       this.emit("data", answer.text.replace("ID", name));
     });
   }
+}
+
+/** The thread through which the client renews while its event loop stands still. */
+class BlockingThread extends Stream {
+  postMessage({ request, port }) {
+    const [name] = request.match(/k\d+/);
+    world.note(name, "renew");
+    const answer = answerTo("renew");
+    Atomics.wait = (_array, _index, _value, timeoutMs) => {
+      const afterMs = answer.after * 1000;
+      world.nowMs += Math.min(afterMs, timeoutMs);
+      if (afterMs <= timeoutMs) port.postMessage(answer.text);
+    };
+  }
+}
+
+function answerTo(kind) {
+  return byTime(world.case[kind]).findLast(({ fromMs }) => fromMs <= world.nowMs).value;
 }
 
 function spawnSidecar() {
@@ -162,6 +181,12 @@ async function work(name, lease) {
       if (!(await lease.sleep(argument * 1000))) return world.note(name, "told to stop");
     } else if (verb === "ensure") {
       lease.ensure(argument * 1000);
+    } else if (verb === "check") {
+      try {
+        lease.ensure();
+      } catch (error) {
+        if (error.name !== "Lost") throw error;
+      }
     } else if (verb === "idle") {
       await world.wait(argument * 1000);
     } else if (verb === "block") {
@@ -180,7 +205,7 @@ async function work(name, lease) {
   }
 }
 
-async function call(name) {
+async function call({ Elector }, name) {
   const testCase = world.case;
   const elector = testCase.is_auto_started ? new Elector() : new Elector("unix:fake");
   const times = Object.entries(testCase.options).map(([option, seconds]) => [`${option}Ms`, seconds * 1000]);
@@ -209,14 +234,16 @@ vm.runInNewContext = () => () => world.nowMs;
 scheduler.wait = (ms, options) => world.wait(ms, options?.signal);
 net.connect = () => new Connection();
 childProcess.spawn = spawnSidecar;
+workerThreads.Worker = BlockingThread;
 console.warn = () => {};
 syncBuiltinESMExports();
-const { Elector } = await import("../../node/dynamo-elector.mjs");
 
 const decisions = [];
 for (const testCase of await json(process.stdin)) {
   world = new World(testCase);
-  for (const name of world.names) void call(name);
+  // Each case gets its own copy of the client, which remembers when a sidecar was slow.
+  const client = await import(`../../node/dynamo-elector.mjs?${decisions.length}`);
+  for (const name of world.names) void call(client, name);
   await world.runUntilIdle();
   for (const name of world.openConnections.values()) world.note(name, "leaked connection");
   decisions.push(world.decisions);

@@ -1,5 +1,6 @@
 """Runs a case against `Elector`. Only one thread runs at a time, and time passes only while all of them wait."""
 
+import contextlib
 import math
 import threading
 import types
@@ -82,6 +83,9 @@ def work(world, name, lease, leader=None):
                 return
         elif verb == "ensure":
             lease.ensure(float(argument))
+        elif verb == "check":
+            with contextlib.suppress(dynamo_elector.Lost):
+                lease.ensure()
         elif verb == "idle":
             world.idle(float(argument))
         elif verb == "block":

@@ -1,0 +1,285 @@
+"""Leaders whose step outlasts their promise and their ttl, through handoffs, pauses, deploys and exits.
+
+usage: long_steps.py [TEXT…]    runs the cases whose names contain one of the texts
+All processes of a case write to one ledger. The cases mostly wait, so they run concurrently.
+"""
+
+import functools
+import itertools
+import json
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from fleet import PROGRAM, wait_for
+from python_scripts import PRELUDE, new_fleet, report
+
+#: In seconds.
+STEP = 20
+#: How long a case waits for anything.
+PATIENCE = 120
+
+# Each program runs WORK in the first term, and only waits in later terms.
+
+THREADS = """
+import signal
+def work(term):
+    if term.fencing_token > 1:
+        say('next'); term.stopping.wait(); return
+    say('begin')
+    try:
+        WORK
+    finally: say('end')
+leader = Elector(ADDRESS).lead('k', work, OPTIONS)
+"""
+UNTIL_SIGTERM = """
+signal.signal(signal.SIGTERM, lambda *_: leader.stop())
+leader.wait()
+"""
+ASYNCIO = """
+import signal
+async def finish(step):
+    task = asyncio.ensure_future(step)
+    try: await asyncio.shield(task)
+    finally: await task
+async def work(term):
+    if term.fencing_token > 1:
+        say('next'); await term.stopping.wait(); return
+    say('begin')
+    try:
+        WORK
+    finally: say('end')
+async def main():
+    leader = AsyncElector(ADDRESS).lead('k', work, OPTIONS)
+    terminated = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
+    await terminated.wait()
+    await leader.stop(25)
+asyncio.run(main())
+"""
+NODE = """
+import { writeSync } from "node:fs";
+import { setTimeout as delay } from "node:timers/promises";
+import { Elector } from "./dynamo-elector.mjs";
+const say = (line) => writeSync(1, line + "\\n");
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const leader = new Elector(ADDRESS).lead("k", { OPTIONS }, async (term) => {
+  if (term.fencingToken > 1) return say("next"), term.sleep(Infinity);
+  say("begin");
+  try { WORK } finally { say("end"); }
+});
+process.on("SIGTERM", leader.stop);
+"""
+PROGRAMS = {"threads": PRELUDE + THREADS + UNTIL_SIGTERM, "asyncio": PRELUDE + ASYNCIO, "node": NODE}
+
+#: Steps that nothing interrupts, and that let the client renew.
+WAITING_STEPS = {
+    "threads": f"time.sleep({STEP})",
+    "asyncio": f"await finish(asyncio.sleep({STEP}))",
+    "node": f"await delay({STEP}_000);",
+}
+#: Steps that block the interpreter or the event loop.
+BLOCKING_STEPS = {"threads": f"hang({STEP})", "asyncio": f"time.sleep({STEP})", "node": f"block({STEP}_000);"}
+
+
+def ledger(fleet):
+    return (fleet.path / "ledger").read_text().splitlines()
+
+
+def wait_for_entry(fleet, entry):
+    wait_for(f"`{entry}` in the ledger", lambda: entry in ledger(fleet), PATIENCE)
+
+
+def start(fleet, replica, source, work="pass", address="", options=""):
+    for name, value in {"WORK": work, "ADDRESS": address, "OPTIONS": options}.items():
+        source = source.replace(name, value)
+    program = ["node", "--input-type=module", "-e"] if "dynamo-elector.mjs" in source else [sys.executable, "-c"]
+    return fleet.start(replica, *program, source, output="../ledger")
+
+
+def start_standby(fleet):
+    start(fleet, "b", PROGRAMS["threads"])
+
+
+def operate(fleet, *words):
+    return fleet.start("operator", PROGRAM, *words)
+
+
+def end_reason(fleet):
+    terms = json.loads(fleet.run("history", "k", "--json").stdout)["terms"]
+    return next(term["end_reason"] for term in terms if term["fencing_token"] == 1)
+
+
+# The events. Each gets the processes of the leader's replica.
+
+
+def handoff(fleet, _processes):
+    operate(fleet, "hand-off", "k")
+
+
+def pause(fleet, _processes):
+    assert operate(fleet, "pause", "k", "--yes").wait(PATIENCE) == 0
+    assert ledger(fleet) == ["begin", "end"], f"`pause` has reported that the work has stopped: {ledger(fleet)}"
+    assert operate(fleet, "resume", "k").wait(PATIENCE) == 0
+
+
+def deploy(_fleet, processes):
+    for process in processes:
+        process.terminate()
+    assert [process.wait(PATIENCE) for process in processes] == [0] * len(processes)
+
+
+def nothing(_fleet, _processes):
+    pass
+
+
+def no_leader_starts_beside_a_step(client, kind, sidecar, event):
+    step = {"waiting": WAITING_STEPS, "blocking": BLOCKING_STEPS}[kind][client]
+    with new_fleet() as fleet:
+        processes = [fleet.sidecar("a")] if sidecar == "shared" else []
+        address = "'unix:elector.sock'" if sidecar == "shared" else ""
+        processes.append(start(fleet, "a", PROGRAMS[client], step, address))
+        wait_for_entry(fleet, "begin")
+        start_standby(fleet)
+
+        event(fleet, processes)
+
+        wait_for_entry(fleet, "next")
+        assert ledger(fleet)[:3] == ["begin", "end", "next"], ledger(fleet)
+
+
+# Work that must still hand off, although it does not watch `stopping`
+
+#: The client, the work and its options.
+UNCOOPERATIVE = {
+    "threads ensure": ("threads", "while True: term.ensure(); time.sleep(0.1)", ""),
+    "threads lost": ("threads", "term.lost.wait()", ""),
+    "asyncio cancellation": ("asyncio", "await asyncio.sleep(3600)", ""),
+    "node ensure": ("node", "for (;; await delay(100)) term.ensure();", ""),
+    "node lost": ("node", "await delay(3_600_000, null, { signal: term.lost });", ""),
+    "threads swallowing": (
+        "threads",
+        "while True:\n            try: time.sleep(0.1); term.ensure()\n            except Lost: pass",
+        "watchdog=5",
+    ),
+    "node swallowing": ("node", "for (;; await delay(100)) try { term.ensure(); } catch {}", "watchdogMs: 5000"),
+}
+
+
+def work_hands_off(form):
+    client, work, options = UNCOOPERATIVE[form]
+    with new_fleet() as fleet:
+        start(fleet, "a", PROGRAMS[client], work, options=options)
+        wait_for_entry(fleet, "begin")
+        start_standby(fleet)
+
+        handoff(fleet, [])
+
+        wait_for_entry(fleet, "next")
+
+
+def suspended_leader_is_replaced(client, event):
+    with new_fleet() as fleet:
+        leader = start(fleet, "a", PROGRAMS[client], "block(3e6);" if client == "node" else "hang(3000)")
+        wait_for_entry(fleet, "begin")
+        start_standby(fleet)
+
+        event(fleet, [])
+        leader.send_signal(signal.SIGSTOP)
+        stopped_at = time.monotonic()
+
+        wait_for_entry(fleet, "next")
+        print(f"{client}, {event.__name__}: a suspended leader is replaced after {time.monotonic() - stopped_at:.1f} s")
+
+
+def term_without_a_block_hands_off(rest, expected):
+    script = f"term = Elector().term('k', wait=60); say('begin')\n{rest}\ntime.sleep(3600)"
+    with new_fleet() as fleet:
+        start(fleet, "a", PRELUDE + script)
+        wait_for_entry(fleet, "begin")
+        start_standby(fleet)
+
+        handoff(fleet, [])
+
+        wait_for_entry(fleet, "next")
+        assert ledger(fleet)[: len(expected)] == expected, ledger(fleet)
+
+
+#: What a script does with its term, and how the ledger begins.
+WITHOUT_A_BLOCK = {
+    "cleans up": (f"term.stopping.wait(); time.sleep({STEP}); say('end'); term.release()", ["begin", "end", "next"]),
+    "never releases": ("term.lost.wait()", ["begin", "next"]),
+    "asks again": ("term.stopping.wait(); term = Elector().term('k', wait=None); say('next')", ["begin", "next"]),
+}
+
+# The exit of Python
+
+#: The leader's work, what the main thread does once the work has begun, and whether the exit waits for the work.
+EXITS = {
+    "sleep": (f"while term.sleep(0): say('step'); time.sleep({STEP})", "", True),
+    "stop": (f"while term.sleep(0): say('step'); time.sleep({STEP})", "leader.stop()", True),
+    "lost": (f"while not term.lost.is_set(): say('step'); time.sleep({STEP})", "", True),
+    "stop with a timeout": ("while term.sleep(0): say('step'); time.sleep(3600)", "leader.stop(10)", False),
+    "no check": ("while True: say('step'); time.sleep(3600)", "", False),
+    "only ensure": ("while True: term.ensure(); say('step'); time.sleep(3600)", "", False),
+}
+
+
+def exit_waits_for_work_that_listens(form):
+    work, ending, is_awaited = EXITS[form]
+    main = f"while 'step' not in open('../ledger').read(): time.sleep(0.05)\n{ending}"
+    with new_fleet() as fleet:
+        leader = start(fleet, "a", PRELUDE + THREADS + main, work)
+
+        assert leader.wait(PATIENCE) == 0
+
+        assert ledger(fleet) == ["begin", "step"] + ["end"] * is_awaited, ledger(fleet)
+        assert wait_for("the history", lambda: end_reason(fleet)) != "work_failed"
+
+
+def exit_without_a_release_fails_only_after_an_error(ending, has_failed):
+    with new_fleet() as fleet:
+        start(fleet, "a", PRELUDE + f"term = Elector().term('k', wait=60)\n{ending}").wait(PATIENCE)
+
+        reason = wait_for("the history", lambda: end_reason(fleet))
+
+        assert (reason == "work_failed") == has_failed, reason
+
+
+def cases():
+    """Yields the name and the function of each case."""
+
+    def case(function, *arguments, name=""):
+        words = name or ", ".join(getattr(argument, "__name__", str(argument)) for argument in arguments)
+        return f"{function.__name__}: {words}", functools.partial(function, *arguments)
+
+    for client, sidecar, event in itertools.product(PROGRAMS, ["own", "shared"], [handoff, pause, deploy]):
+        yield case(no_leader_starts_beside_a_step, client, "waiting", sidecar, event)
+    for client, event in itertools.product(PROGRAMS, [handoff, pause, deploy, nothing]):
+        yield case(no_leader_starts_beside_a_step, client, "blocking", "own", event)
+    for form, arguments in WITHOUT_A_BLOCK.items():
+        yield case(term_without_a_block_hands_off, *arguments, name=form)
+    for form in UNCOOPERATIVE:
+        yield case(work_hands_off, form)
+    for form in EXITS:
+        yield case(exit_waits_for_work_that_listens, form)
+    for client, event in itertools.product(["threads", "node"], [nothing, handoff]):
+        yield case(suspended_leader_is_replaced, client, event)
+    for ending, has_failed in [("pass", False), ("exit()", False), ("raise KeyError", True)]:
+        yield case(exit_without_a_release_fails_only_after_an_error, ending, has_failed)
+
+
+def main(texts):
+    runs = {}
+    with ThreadPoolExecutor(64) as threads:
+        for name, run in cases():
+            if not texts or any(text in name for text in texts):
+                runs[name] = threads.submit(run)
+                time.sleep(0.6)  # so that not all processes start together
+    assert runs, "there is no such case"
+    report(runs)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
