@@ -89,6 +89,12 @@ impl Job {
     /// The expression has five fields (minute, hour, day of the month, month, day of the week), six with seconds first,
     /// or seven with the year last. If both day fields are set, either may match; `+MON` demands both.
     ///
+    /// Three forms are refused, because schedulers disagree on their days. The error has a spelling for each meaning.
+    ///
+    /// - Six fields that restrict both day fields without `+`, as in `0 0 9 1-7 * MON`.
+    /// - Six fields with numbers for weekdays, none of which is 0, as in `0 0 9 * * 1-5`.
+    /// - Five fields that restrict both day fields without `+`, if one begins with `*`, as in `0 9 */2 * MON`.
+    ///
     /// `@daily`, `@every 5m`, a prefix `CRON_TZ=Europe/Berlin`, `cron(0 2 * * ? *)` and `rate(5 minutes)` work too.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>) -> Self {
         Self::new(name.into(), TimetableSpec::Cron { expression: expression.into(), time_zone: None })

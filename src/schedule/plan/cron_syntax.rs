@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
+use super::cron_ambiguity::{ambiguity_error, has_numbered_weekdays, matches_either_day};
 use super::timetable::Timetable;
 use super::timetable_error::TimetableError;
 
@@ -91,11 +92,15 @@ pub(crate) fn parse_expression(expression: &str, zone: Option<&str>) -> Result<P
         None => invalid(&why),
     })?;
 
-    // Numbered weekdays are not ambiguous inside `cron(..)`, because that syntax always uses EventBridge's numbers.
-    let len_without_year = fields.len().min(YEAR);
-    let has_ambiguous_weekdays = event_bridge_text.is_none() && has_numbered_weekdays(&written[len_without_year - 1]);
-    let warning = ambiguity_warning(&fields[..len_without_year], has_ambiguous_weekdays);
-    Ok((Timetable::cron(&fields.join(" "), zone)?, warning))
+    let timetable = Timetable::cron(&fields.join(" "), zone)?;
+
+    // The syntax `cron(..)` has one meaning: that of EventBridge.
+    if event_bridge_text.is_none()
+        && let Some(why) = ambiguity_error(zone_prefix, &text.split(' ').collect::<Vec<_>>())
+    {
+        return Err(invalid(&why));
+    }
+    Ok((timetable, ambiguity_warning(&fields[..fields.len().min(YEAR)])))
 }
 
 /// Suggests a correction for six fields that are only valid if the last field is the year, as it is in EventBridge and
@@ -269,27 +274,18 @@ impl CronField {
     }
 }
 
-/// Whether the weekday field gives any day as a number instead of a name.
-fn has_numbered_weekdays(weekdays: &str) -> bool {
-    weekdays.split(',').filter_map(|item| item.split(['#', '/']).next()).any(|days| days.contains(char::is_numeric))
-}
-
 /// Returns a warning if the expression is valid, but may not mean what its author expects. `fields` excludes the year.
-fn ambiguity_warning(fields: &[String], has_ambiguous_weekdays: bool) -> Option<&'static str> {
+fn ambiguity_warning(fields: &[String]) -> Option<&'static str> {
     let [.., day, _, weekday] = fields else { return None };
     let has_seconds = fields.len() == YEAR;
 
-    let is_restricted = |field: &str| !matches!(field, "*" | "?");
-    let matches_either_day = is_restricted(day) && is_restricted(weekday) && !weekday.starts_with('+');
     let has_long_step = fields.iter().rev().zip(FIELDS[..YEAR].iter().rev()).any(|(text, field)| {
         let step = text.rsplit_once('/').and_then(|(_, step)| step.parse::<usize>().ok());
         step.is_some_and(|step| step > field.last + 1)
     });
 
-    if matches_either_day && (has_seconds || day.starts_with('*') || weekday.starts_with('*')) {
+    if matches_either_day(day, weekday) && (has_seconds || day.starts_with('*') || weekday.starts_with('*')) {
         Some("either day field may match here, but other schedulers demand both: for that, write +MON instead of MON")
-    } else if has_seconds && has_ambiguous_weekdays {
-        Some("Sunday is 0 here, but 1 in Quartz and the cron crate: write names such as MON")
     } else if has_long_step {
         Some("a step is longer than its field, so only the first value matches: write an interval, as in @every 90m")
     } else {

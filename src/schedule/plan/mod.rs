@@ -39,6 +39,7 @@
 
 mod backfill;
 mod control_record;
+mod cron_ambiguity;
 mod cron_syntax;
 mod edited_group;
 mod failure_tracker;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::checks::assert_error;
-use crate::support::{Idle, Lines, work_until_cancelled};
+use crate::support::{Idle, Lines, restore, text, work_until_cancelled};
 
 fn build(locks: &LockClient, jobs: impl IntoIterator<Item = Job>) -> Result<Schedule, dynamo_elector::Error> {
     let mut builder = Schedule::builder(&new_elector(locks));
@@ -118,12 +118,91 @@ async fn expressions_that_other_schedulers_read_differently_get_a_warning() {
         lines.text().matches("may not mean").count()
     };
 
-    for ambiguous in ["0 0 9 1-7 * MON", "0 0 9 ? * 2", "0 9 */2 * MON", "*/90 * * * *"] {
+    for ambiguous in ["0 0 9 1-7 * MON *", "*/90 * * * *"] {
         assert_eq!(count_warnings(ambiguous).await, 1, "{ambiguous}");
     }
     for unambiguous in ["0 9 1 * 1", "0 0 9 1-7 * +MON", "0 0 9 ? * MON#2"] {
         assert_eq!(count_warnings(unambiguous).await, 0, "{unambiguous}");
     }
+}
+
+fn first_times(expression: &str) -> Vec<SystemTime> {
+    Job::cron("j", expression).times_after(SystemTime::UNIX_EPOCH).unwrap().take(40).collect()
+}
+
+/// Each case has the expression, and its two meanings in forms that have only one meaning.
+#[test]
+fn ambiguous_expression_is_refused_with_a_spelling_for_each_meaning() {
+    for (expression, meanings) in [
+        ("0 0 9 1-7 * MON", ["0 9 1-7 * +1", "0 9 1-7 * 1"]),
+        ("0 0 9 */2 * 0", ["0 9 */2 * +0", "0 9 1-31/2 * 0"]),
+        ("30 0 9 13 * 0,5", ["30 0 9 13 * +SUN,FRI", "30 0 9 13 * SUN,FRI *"]),
+        ("30 0 9 13 * 0-7", ["30 0 9 13 * ?", "30 0 9 * * ?"]),
+        ("0 9 */2 * MON", ["0 9 1-31/2 * +1", "0 9 1-31/2 * 1"]),
+        ("0 9 1 * */2", ["0 9 1 * +0,2,4,6", "0 9 1 * 0,2,4,6"]),
+        ("0 0 9 ? * 2", ["0 9 * * 2", "cron(0 9 ? * 2 *)"]),
+        ("0 0 9 * * 1-5", ["0 9 * * 1-5", "cron(0 9 ? * 1-5 *)"]),
+        ("0 0 9 * * 1-7/2", ["0 9 * * 1-7/2", "cron(0 9 ? * 1-7/2 *)"]),
+        ("0 0 9 * * 6-7", ["0 9 * * 6-7", "cron(0 9 ? * 6-7 *)"]),
+        ("0 0 9 ? * MON,7", ["0 9 * * 1,7", "cron(0 9 ? * MON,7 *)"]),
+        ("0 0 9 ? * 3#2,6L", ["0 9 * * 3#2,6L", "cron(0 9 ? * 3#2,6L *)"]),
+        ("0 0 9 1-7 * +2", ["0 9 1-7 * +TUE", "0 9 1-7 * +MON"]),
+        ("TZ=Asia/Tokyo 0 0 9 ? * 2", ["TZ=Asia/Tokyo 0 9 * * TUE", "TZ=Asia/Tokyo 0 9 * * MON"]),
+    ] {
+        let _case = case!(expression);
+
+        let error = Job::cron("j", expression).at_most_once().validate().unwrap_err();
+
+        assert_eq!(error.kind(), ErrorKind::InvalidInput);
+        let spellings: Vec<_> = error.to_string().split('`').skip(1).step_by(2).map(first_times).collect();
+        assert_eq!(spellings, meanings.map(first_times), "{error}");
+    }
+}
+
+#[test]
+fn expressions_next_to_the_ambiguous_ones_are_accepted() {
+    for expression in [
+        "0 9 1-7 * MON",
+        "0 9 * * 1-5",
+        "0 9 */2 * +MON",
+        "0 9 */2 * */1",
+        "0 9 */2 * L",
+        "0 9 */2 * /2",
+        "0 0 9 */1 * MON",
+        "0 0 9 * * 0-4",
+        "0 0 9 * * 0,6",
+        "0 0 9 * * */2",
+        "0 0 9 ? * MON#2",
+        "0 0 9 1-7 * MON *",
+        "0 0 9 1-7 * MON 2030",
+        "cron(0 9 */2 * 2 *)",
+    ] {
+        let _case = case!(expression);
+        Job::cron("j", expression).at_most_once().validate().unwrap();
+    }
+}
+
+/// 1 January 1970 was a Thursday.
+#[tokio::test(start_paused = true)]
+async fn stored_expression_with_weekday_numbers_is_respelled_without_a_loss_or_a_repetition() {
+    let job = || Job::cron("j", "0 * * * * MON-FRI").at_most_once().catch_up(CATCH_UP_ALL);
+    let Replica { locks, log, service, schedule, .. } = Replica::start(job(), quick).await;
+    sleep(130_000).await;
+    shut_down(service).await.unwrap();
+
+    let mut item = raw(&locks.engine, "e#job#j").await.unwrap();
+    let with_numbers = stored_state(&locks, "e#job#j").await.replace("MON-FRI", "1-5");
+    item.insert("scheduleState".to_owned(), text(&with_numbers));
+    restore(&locks.engine, item).await;
+    assert_eq!(status(&schedule).await.timetable, "cron 0 * * * * 1-5 UTC");
+    assert_eq!(status(&schedule).await.next, Some(at_second(180)));
+    sleep(120_000).await;
+
+    let _respelled = start(&locks, job(), &log, quick);
+    sleep(60_000).await;
+
+    assert_eq!(scheduled_minutes(&log), [1, 2, 3, 4, 5]);
+    assert_eq!(status(&schedule).await.missed, 0);
 }
 
 #[tokio::test(start_paused = true)]
