@@ -52,10 +52,9 @@ async fn main() -> anyhow::Result<()> {
         )
         // Indexing takes longer than its period, so the newer run replaces the older one. `cancelled` stops the run at
         // a deploy too, and the next leader repeats it. A run that should finish in the drain watches `dismissed`.
-        // A run that stops early must return an error, because `Ok` would record a success.
         .job(Job::every("index", SECOND * 2).at_least_once().overlap(Overlap::Cancel), async |run| {
             run.cancelled().await;
-            Err("a newer run or the end of the term has stopped this run".into())
+            Ok(())
         })
         // The other side is down now and then.
         .job(Job::every("export", SECOND * 3).at_least_once().retry(5, SECOND / 4), move |run| {
@@ -65,7 +64,7 @@ async fn main() -> anyhow::Result<()> {
                 if is_down { Err("the other side is down".into()) } else { Ok(()) }
             }
         })
-        .on_failure(|failure| eprintln!("{failure}"))
+        .on_failure(async |failure| eprintln!("{failure}"))
         .control_poll(SECOND)
         .build()?;
 

@@ -20,6 +20,7 @@ mod facts;
 mod fitness;
 #[cfg(test)]
 mod fuzz;
+mod last_work;
 mod leader_listener;
 mod leadership;
 mod membership;
@@ -29,6 +30,7 @@ mod signals;
 mod status_publisher;
 mod status_receiver;
 mod status_watch;
+mod stop_signs;
 mod term;
 mod transitions;
 
@@ -42,6 +44,9 @@ use tokio_util::sync::CancellationToken;
 pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
 pub use health::Health;
+use last_work::LastWorkSet;
+#[cfg(feature = "schedule")]
+pub(crate) use last_work::{LastWork, sleep_on_keeper_or};
 use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
@@ -52,6 +57,8 @@ pub(crate) use signals::at_signal;
 pub use signals::termination;
 use status_publisher::StatusPublisher;
 pub use status_watch::StatusWatch;
+#[cfg(feature = "schedule")]
+pub(crate) use stop_signs::{StopSign, StopSigns};
 pub use transitions::{ElectionTransition, MergedTransitions, Transitions};
 
 use crate::error::Error;
@@ -105,6 +112,7 @@ struct Inner {
     /// Whether a background task runs the terms of this elector.
     is_serving: watch::Sender<bool>,
     listener: LeaderListener,
+    last_work: LastWorkSet,
     /// Cancelled when this elector begins to shut down, or stops by itself.
     closing: CancellationToken,
     /// Ends the task of `shutdown_on_signal`. Cancelled with `closing`, and also when the last `Elector` handle is

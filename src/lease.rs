@@ -57,7 +57,7 @@ pub(crate) use request::{
     AcquireRequest, Candidacy, DRAIN, ElectionRequest, LockRequest, PendingReply, Purpose, SharedChoice, WorkLimits,
 };
 pub(crate) use runtime::{current_runtime, guard_blocking};
-pub(crate) use state::{LeaseState, WorkGuard};
+pub(crate) use state::{LeaseState, Shortfall, WorkGuard};
 pub(crate) use table_monitor::{learn_expiry, watch as watch_table};
 pub(crate) use table_state::{TableCheck, TableState};
 pub(crate) use watchdog::{WATCHDOG_PERIOD, Watchdog};

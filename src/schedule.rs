@@ -5,11 +5,13 @@
 // Maintainers: the header of `schedule/driver.rs` has a map of these files.
 
 mod admin;
+mod attempt;
 mod builder;
 mod dispatcher;
 mod drain_scheduling;
 mod driver;
 mod failure;
+mod failure_futures;
 mod job;
 mod job_clock;
 mod job_record;

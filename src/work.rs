@@ -14,8 +14,6 @@ use crate::store::{error_chain, without_session_token};
 
 /// The result of your work, which may fail with any error.
 ///
-/// A scheduled job that stops early must return an error, because `Ok` records its run as a success.
-///
 /// Convert another result, such as an `anyhow::Result`, with `Ok(your_work().await?)`.
 pub type WorkResult = Result<(), BoxError>;
 

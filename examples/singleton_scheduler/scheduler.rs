@@ -23,7 +23,7 @@ pub(crate) fn start(locks: &LockClient, client: Client, table: String) -> Result
 
     let schedule = Schedule::builder(&elector)
         .job(job, move |run| tick(run, client.clone(), table.clone()))
-        .on_failure(|failure| eprintln!("{failure}"))
+        .on_failure(async |failure| eprintln!("{failure}"))
         .build()?;
     schedule.start()
 }

@@ -154,6 +154,10 @@ pub(crate) enum Mutant {
     BacklogHidesMisses,
     /// S12 broken: the end of the term turns a run that a newer occurrence has cancelled into an interrupted run.
     ReplacedRunReturns,
+    /// S7 broken: an at-least-once run that stops for an outage, which its term survives, is recorded as failed.
+    ShortOutageFailsRun,
+    /// S2 broken: an at-most-once run that may have finished is retried.
+    MaybeFinishedRetried,
 
     // Mutants of the driver, the settings or the store in the simulator and the model of elections.
     /// The validity is the whole lease, without a margin for clock drift and without the guard time.

@@ -107,8 +107,15 @@ impl Elector {
         let _ = self.inner.is_serving.subscribe().wait_for(|is_serving| !is_serving).await;
 
         self.inner.publisher.publish_stop(StopReason::ShutDown);
-        self.inner.listener.join(self.inner.settings.drain_timeout, &self.inner.locks).await;
+        let listener_ended = self.inner.listener.join(self.inner.settings.drain_timeout, &self.inner.locks);
+        futures::future::join(listener_ended, self.inner.last_work.finish()).await;
         self.inner.locks.recorded().await;
+    }
+
+    /// Makes [`shutdown`](Self::shutdown), [`run`](Self::run) and [`join`](super::ServiceHandle::join) wait for `work`.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn wait_at_stop_for(&self, work: std::sync::Weak<dyn super::LastWork>) {
+        self.inner.last_work.add(work);
     }
 
     /// Stops this elector permanently without a call of [`shutdown`](Self::shutdown), for example because its keeper
@@ -130,8 +137,8 @@ impl Elector {
     ///
     /// Give the process a grace period of at least the [notice](crate::ElectorBuilder::handoff_notice), the
     /// [drain timeout](crate::ElectorBuilder::drain_timeout) and
-    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout) together: 9.8 s by default. `on_released` and
-    /// `on_leader_changed` may each take a drain timeout more.
+    /// [`Timing::operation_timeout`](crate::Timing::operation_timeout) together: 9.8 s by default. `on_released`,
+    /// `on_leader_changed` and a schedule's `on_failure` may each take a drain timeout more.
     ///
     /// # Errors
     ///

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::last_work::sleep_on_keeper_or;
 use super::service::LeaderCallback;
 use super::status_publisher::StatusPublisher;
 use super::status_watch::StatusWatch;
@@ -77,16 +78,9 @@ impl LeaderListener {
             return;
         }
 
-        let timed_out = async {
-            let has_keeper_ended = locks.pause(timeout).await.is_err();
-            if has_keeper_ended {
-                // This fails only if the task's runtime is gone or has no timer, and then there is no way to wait.
-                let _ = task.runtime.spawn(async move { tokio::time::sleep(timeout).await }).await;
-            }
-        };
         tokio::select! { biased;
             () = task.ended.cancelled() => {}
-            () = timed_out => task.handle.abort(),
+            () = sleep_on_keeper_or(&task.runtime, locks, timeout) => task.handle.abort(),
         }
     }
 

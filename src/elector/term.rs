@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::early_drop::DropSigns;
 use crate::error::{Error, ErrorKind};
 use crate::fence::Fence;
-use crate::lease::{Acquired, ControlSender, LeaseState};
+use crate::lease::{Acquired, ControlSender, LeaseState, Shortfall};
 use crate::lock::Lock;
 use crate::protocol::{EndReason, EndedTerm, WorkFailures};
 use crate::work::TERM_ENDED;
@@ -183,8 +183,12 @@ impl TermControl {
 
     /// Checks that the term lasts for at least `duration`, and is not ending.
     pub(super) fn ensure(&self, duration: Duration) -> Result<(), Error> {
-        let checked = self.state().check(duration);
-        checked.map_err(|shortfall| shortfall.error("leadership", duration, || self.report_end()))
+        self.state().check(duration).map_err(|shortfall| self.shortfall_error(shortfall, duration))
+    }
+
+    /// The error of a check for `duration`.
+    pub(super) fn shortfall_error(&self, shortfall: Shortfall, duration: Duration) -> Error {
+        shortfall.error("leadership", duration, || self.report_end())
     }
 
     /// Runs `work` until it returns, or drops it when the cancellation token fires.

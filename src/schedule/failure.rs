@@ -4,14 +4,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport};
+use futures::future::BoxFuture;
+
+use super::failure_futures::{FailureFutures, Reporter};
+use super::job_telemetry::JobTelemetry;
+use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINISHED};
 use super::run::run_id;
 use super::time::system_time;
+use crate::elector::Elector;
 use crate::error::BoxError;
-use crate::panics::catch_panic;
-use crate::store::error_chain;
+use crate::panics::catch_panic_message;
+use crate::protocol::EndReason;
+use crate::store::{error_chain, truncated};
 use crate::work::Outcome;
 
+/// The log gets at most this many characters of a run's error.
+pub(super) const MAX_LOGGED_ERROR: usize = 2_000;
 /// The failure reason for a run that has exceeded its timeout.
 pub(super) const TIMED_OUT: &str = "it exceeded its timeout and was dropped";
 /// The failure reason for a run that needed another attempt when its job was removed.
@@ -72,18 +80,27 @@ pub enum FailureKind {
     Failed,
     /// The last attempt of a run has exceeded its [timeout](super::Job::timeout).
     TimedOut,
-    /// The end of a term has stopped a run that may not be repeated, or work that a command left in the background
-    /// was stopped.
+    /// A run that may not be repeated was [told to stop](super::Run#stopping-early) or was cut by the end of its term,
+    /// or work that a command left in the background was stopped.
     Interrupted,
     /// Occurrences were too late, or were due while the job still ran.
     Missed,
 }
 
-type Callback = Arc<dyn Fn(JobFailure) + Send + Sync>;
+pub(super) type Callback = Arc<dyn Fn(JobFailure) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The callback that the user has set with `ScheduleBuilder::on_failure`, if any.
-#[derive(Clone, Default)]
-pub(super) struct FailureCallback(pub(super) Option<Callback>);
+/// The callback that the user has set with `ScheduleBuilder::on_failure`, if any, and its unfinished futures.
+#[derive(Clone)]
+pub(super) struct FailureCallback(Option<(Callback, Arc<FailureFutures>)>);
+
+/// What only the process that has executed a run knows about that run.
+pub(super) struct LocalResult {
+    /// The result of the run's last attempt or background work. It has the original error, of which the record keeps
+    /// only the start.
+    pub(super) outcome: Outcome,
+    /// Why the run's term has ended, if it has.
+    pub(super) end_reason: Option<EndReason>,
+}
 
 impl fmt::Debug for FailureCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,18 +109,26 @@ impl fmt::Debug for FailureCallback {
 }
 
 impl FailureCallback {
-    /// Calls the callback, and catches its panics. `outcome` is the result of the run's last attempt or background
-    /// work, if that ran in this process. It has the original error, of which the record keeps only the start.
-    pub(super) fn call(&self, job: &str, report: FailureReport, outcome: Option<Outcome>) {
-        let Some(callback) = &self.0 else { return };
-        let FailureReport { occurrence, cause, attempts, host, reason: recorded_reason } = report;
+    pub(super) fn new(callback: Option<Callback>, elector: &Elector, telemetry: &JobTelemetry) -> Self {
+        Self(callback.map(|callback| (callback, FailureFutures::new(elector, telemetry.clone()))))
+    }
 
-        let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), outcome.as_ref());
+    /// Makes a stopped elector wait until the returned value is dropped. `None` if there is no callback.
+    pub(super) fn reporter(&self) -> Option<Reporter> {
+        self.0.as_ref().map(|(_, futures)| futures.reporter())
+    }
+
+    /// Calls the callback, catches its panics, and spawns its future.
+    pub(super) fn call(&self, job: &str, report: FailureReport, local: Option<LocalResult>) {
+        let Some((callback, futures)) = &self.0 else { return };
+        let FailureReport { occurrence, former_name, cause, attempts, host, reason: recorded_reason } = report;
+
+        let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), local.as_ref());
         let missed = match cause {
             FailureCause::Missed { number, .. } => number,
             _ => 0,
         };
-        let error = match outcome {
+        let error = match local.map(|local| local.outcome) {
             Some(Outcome::Failed(mut failure)) => Some(failure.take_source()),
             _ => None,
         };
@@ -111,7 +136,7 @@ impl FailureCallback {
         let failure = JobFailure {
             job: job.to_owned(),
             kind,
-            run_id: run_id(job, occurrence),
+            run_id: run_id(former_name.as_deref().unwrap_or(job), occurrence),
             scheduled_at: system_time(occurrence.time()),
             attempts,
             missed,
@@ -119,15 +144,22 @@ impl FailureCallback {
             reason,
             error,
         };
-        catch_panic(|| callback(failure));
+        // Formatting the run's error runs user code, which may panic.
+        let text = catch_panic_message(|| failure.to_string()).unwrap_or_else(|_| failure.run_id.clone());
+        let text = truncated(&text, MAX_LOGGED_ERROR);
+        match catch_panic_message(|| callback(failure)) {
+            Ok(future) => futures.spawn(future, text),
+            Err(panic) => futures.log_unreported(text, &format!("it panicked: {panic}")),
+        }
     }
 }
 
 fn kind_and_reason(
     cause: FailureCause,
     recorded_reason: Option<&str>,
-    outcome: Option<&Outcome>,
+    local: Option<&LocalResult>,
 ) -> (FailureKind, String) {
+    let outcome = local.map(|local| &local.outcome);
     let recorded_reason = recorded_reason.unwrap_or("it has failed");
     match cause {
         FailureCause::Failed => match outcome {
@@ -135,7 +167,7 @@ fn kind_and_reason(
             Some(Outcome::Failed(failure)) => (FailureKind::Failed, failure.why().to_owned()),
             _ => (FailureKind::Failed, recorded_reason.to_owned()),
         },
-        FailureCause::Interrupted(_) => (FailureKind::Interrupted, "its leader stopped first".to_owned()),
+        FailureCause::Interrupted(_) => (FailureKind::Interrupted, interruption_reason(local)),
         FailureCause::Background => match outcome {
             Some(Outcome::Failed(failure)) => (FailureKind::Interrupted, failure.why().to_owned()),
             _ => (FailureKind::Interrupted, format!("{BACKGROUND_STOPPED} with its leader")),
@@ -145,5 +177,18 @@ fn kind_and_reason(
         }
         FailureCause::Removed { has_failed: false } => (FailureKind::Interrupted, REMOVED.to_owned()),
         FailureCause::Missed { why, .. } => (FailureKind::Missed, why.as_str().to_owned()),
+    }
+}
+
+fn interruption_reason(local: Option<&LocalResult>) -> String {
+    let has_returned_ok = local.is_some_and(|local| matches!(local.outcome, Outcome::Ended));
+    let end_reason = local.and_then(|local| local.end_reason);
+    let term_end = end_reason.map(|reason| format!("its term ended first, with the reason {reason}"));
+
+    match term_end {
+        Some(term_end) if has_returned_ok => format!("{term_end}; {MAY_HAVE_FINISHED}"),
+        Some(term_end) => term_end,
+        None if has_returned_ok => MAY_HAVE_FINISHED.to_owned(),
+        None => "its leader stopped first".to_owned(),
     }
 }

@@ -156,10 +156,9 @@ impl Job {
         self.delivery(Delivery::AtMostOnce)
     }
 
-    /// Sets the delivery to [`Delivery::AtLeastOnce`]. A run that the end of the term stops early is repeated if it
-    /// returns an error, and not if it returns `Ok`. A run that fails by itself is repeated only by
-    /// [`retry`](Self::retry). That includes a run whose [`ensure`](super::Run::ensure) fails in an outage that the
-    /// term survives.
+    /// Sets the delivery to [`Delivery::AtLeastOnce`]. A run is repeated if the end of the term or an outage
+    /// [stops it early](super::Run#stopping-early). A run that fails by itself is repeated only by
+    /// [`retry`](Self::retry).
     pub fn at_least_once(self) -> Self {
         self.delivery(Delivery::AtLeastOnce)
     }
@@ -236,8 +235,8 @@ impl Job {
     }
 
     /// Renames a job. If this job is added in the same change that removes `former`, it takes over that job's runs in
-    /// progress, overdue occurrences, history and pause. Later attempts and runs have ids with the new name, so a run
-    /// that the deploy interrupts is repeated with another idempotency key. To roll the rename back, let the old job
+    /// progress, overdue occurrences, history and pause. A run that has begun keeps its [id](super::Run::id), and
+    /// later runs have ids with the new name. To roll the rename back, let the old job
     /// replace the new one.
     pub fn replaces(mut self, former: impl Into<String>) -> Self {
         self.replaces = Some(former.into());

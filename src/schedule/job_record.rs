@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::failure::FailureCallback;
+use super::failure::{FailureCallback, LocalResult};
 use super::job_clock::JobClock;
 use super::job_telemetry::JobTelemetry;
 use super::plan::{FailureReport, FailureTracker, JobState, JobTerm, Occurrence, Timetable};
 use crate::error::Error;
 use crate::lock::Document;
-use crate::protocol::{Consistency, Version};
+use crate::protocol::{Consistency, EndReason, Version};
 use crate::store::Versioned;
 use crate::work::Outcome;
 
@@ -28,6 +28,8 @@ pub(super) struct JobRecord {
     /// The outcomes of attempts and background work whose end the record does not show yet. They are kept so that
     /// `on_failure` gets the original error.
     pub(super) outcomes: BTreeMap<Occurrence, Outcome>,
+    /// Why this leader's term has ended, if it has.
+    pub(super) end_reason: Option<EndReason>,
     pub(super) clock: JobClock,
     pub(super) telemetry: JobTelemetry,
     pub(super) on_failure: FailureCallback,
@@ -45,6 +47,7 @@ impl JobRecord {
             job_term: self.job_term.clone(),
             failure_tracker: self.failure_tracker.clone(),
             outcomes: std::mem::take(&mut self.outcomes),
+            end_reason: self.end_reason,
             clock: self.clock.clone(),
             telemetry: self.telemetry.clone(),
             on_failure: self.on_failure.clone(),
@@ -111,7 +114,8 @@ impl JobRecord {
         for report in failures {
             // A missed occurrence had no attempt, and so has no outcome.
             let outcome = if report.attempts > 0 { self.outcomes.remove(&report.occurrence) } else { None };
-            self.on_failure.call(&self.job_name, report, outcome);
+            let local = outcome.map(|outcome| LocalResult { outcome, end_reason: self.end_reason });
+            self.on_failure.call(&self.job_name, report, local);
         }
     }
 }

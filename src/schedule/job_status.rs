@@ -158,7 +158,7 @@ pub enum RunState {
     Running,
     /// The run waits for its next attempt.
     Retrying,
-    /// The run has returned `Ok`.
+    /// The run has returned `Ok`, and has not [stopped early](super::Run#stopping-early).
     Succeeded,
     /// The run has returned an error, has panicked, or has exceeded its timeout.
     Failed,

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::failure_futures::Reporter;
 use super::job_record::JobRecord;
 use super::plan::{JobControl, JobStep};
 use crate::error::{Error, ErrorKind};
@@ -20,11 +21,25 @@ pub(super) struct PostTermWrites(Mutex<Vec<(JoinHandle<()>, DropGuard)>>);
 
 impl PostTermWrites {
     /// Spawns a task that records the job's remaining results. Does nothing outside of a tokio runtime.
-    pub(super) fn spawn(&self, record: JobRecord, control: JobControl) {
+    ///
+    /// `reporter` is set if some failures are reported only once the record shows them.
+    pub(super) fn spawn(&self, mut record: JobRecord, control: JobControl, reporter: Option<Reporter>) {
         let Ok(runtime) = Handle::try_current() else { return };
         let stop = CancellationToken::new();
-        let task = runtime.spawn(retry_until_recorded(record, control, stop.clone()));
-        self.0.lock().push((task, stop.drop_guard()));
+        let stop_guard = stop.clone().drop_guard();
+
+        let task = runtime.spawn(async move {
+            if let Some(reporter) = reporter {
+                let retries = retry_until_recorded(&mut record, &control, &stop);
+                let has_ended = reporter.stopping.run_until_cancelled(retries).await.is_some();
+                if has_ended {
+                    return;
+                }
+                report_before_exit(&mut record, &control);
+            }
+            retry_until_recorded(&mut record, &control, &stop).await;
+        });
+        self.0.lock().push((task, stop_guard));
     }
 
     /// Lets each task try once more, and waits for all tasks to end. A new term calls this before it reads any job
@@ -39,13 +54,21 @@ impl PostTermWrites {
     }
 }
 
+/// Reports the failures whose writes may be applied without this process learning of it. The next leader would take such
+/// a failure as reported.
+fn report_before_exit(record: &mut JobRecord, control: &JobControl) {
+    let is_leaving = true;
+    let summary = record.failure_tracker.on_term_end(&record.job_term, control, is_leaving, record.clock.now());
+    record.report_failures(summary.failures);
+}
+
 /// Retries until the results are recorded. After `stop` has fired, there is one last try.
-async fn retry_until_recorded(mut record: JobRecord, control: JobControl, stop: CancellationToken) {
+async fn retry_until_recorded(record: &mut JobRecord, control: &JobControl, stop: &CancellationToken) {
     // Retry more often than followers poll, because the next leader may take over as soon as DynamoDB responds again.
     let pause = record.document.locks.timing().poll() / 4;
     loop {
         let is_last_try = stop.is_cancelled();
-        let Err(error) = record_results(&mut record, &control).await else { break };
+        let Err(error) = record_results(record, control).await else { break };
 
         // A failure of the keeper, the client's background thread that renews leases, is treated like a crash of the
         // process, after which nothing would be reported either.

@@ -87,7 +87,8 @@ impl TermContext {
         let new = new_document.read(Consistency::Strong).await?;
         let (new_version, new_state) = new.map(|new| (new.version, new.content)).unzip();
 
-        let writes = plan_record_move(&old.content, new_state.as_ref(), self.leadership.fencing_token(), source);
+        let fencing_token = self.leadership.fencing_token();
+        let writes = plan_record_move(from, &old.content, new_state.as_ref(), fencing_token, source);
         let Some(RecordMove { copy, tombstone }) = writes else { return Ok(true) };
 
         if let Some(copy) = copy {

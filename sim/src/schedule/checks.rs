@@ -12,7 +12,7 @@ use super::crontab::CrontabCounts;
 use super::progress::find_overdue;
 use super::scenario::{DAYS, Release};
 use super::store::StoredJob;
-use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunOutcome};
+use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunEnd, RunOutcome};
 use crate::simulator::grouped;
 
 /// Counts of events, which show that a simulation has exercised the scheduler.
@@ -84,6 +84,10 @@ enum AttemptState {
     Failed,
     /// The attempt's process has crashed, was frozen, or has dropped the attempt.
     Dropped,
+    /// The attempt has returned an error because heartbeats were missing.
+    RanShort,
+    /// The attempt has returned `Ok` after it was told to stop.
+    MayHaveFinished,
 }
 
 /// A run that has really begun, and whose process still works on it.
@@ -102,6 +106,14 @@ struct Attempt {
     state: AttemptState,
     /// The delivery policy of the version of the job that started this attempt.
     delivery: Delivery,
+}
+
+impl Attempt {
+    /// Whether the attempt may be retried like a failed one, or count as the run's failure.
+    fn has_failed(&self) -> bool {
+        let is_given_up = self.state == AttemptState::RanShort && self.delivery == Delivery::AtMostOnce;
+        self.state == AttemptState::Failed || is_given_up
+    }
 }
 
 /// What has really happened to all runs, whatever the records say. The outer vectors are indexed by job.
@@ -206,7 +218,7 @@ impl GroundTruth {
         // An attempt that has not failed may be repeated only if both versions of the job deliver at least once.
         let is_repeatable =
             |other: &Attempt| policy.delivery == Delivery::AtLeastOnce && other.delivery == Delivery::AtLeastOnce;
-        let may_repeat = earlier.iter().all(|other| other.state == AttemptState::Failed || is_repeatable(other));
+        let may_repeat = earlier.iter().all(|other| other.has_failed() || is_repeatable(other));
         let has_larger_number = earlier.iter().all(|other| other.number < attempt);
         let context = format!("job {job}, {occurrence}, attempt {attempt} in term {fencing_token}, after {earlier:?}");
 
@@ -278,12 +290,17 @@ impl GroundTruth {
     }
 
     /// Records that a run returns. Returns `false` if the run has already ended or was dropped.
-    pub(super) fn end_run(&mut self, run: AliveRun, has_succeeded: bool) -> bool {
+    pub(super) fn end_run(&mut self, run: AliveRun, end: &RunEnd) -> bool {
         let Some(index) = self.alive.iter().position(|other| *other == run) else { return false };
         self.alive.swap_remove(index);
         self.replaced.retain(|other| *other != run);
 
-        let state = if has_succeeded { AttemptState::Succeeded } else { AttemptState::Failed };
+        let state = match end {
+            RunEnd::Succeeded | RunEnd::LeftBackgroundWork => AttemptState::Succeeded,
+            RunEnd::Stopped(_) | RunEnd::AmbiguousError(_) | RunEnd::Failed(_) => AttemptState::Failed,
+            RunEnd::RanShort(_) => AttemptState::RanShort,
+            RunEnd::MayHaveFinished { .. } => AttemptState::MayHaveFinished,
+        };
         self.set_attempt_state(run, state);
         true
     }
@@ -356,7 +373,7 @@ impl GroundTruth {
         let attempts = self.attempts[job].get(&run.occurrence).cloned().unwrap_or_default();
         let is_true = match run.outcome {
             RunOutcome::Succeeded => attempts.iter().any(|attempt| attempt.state == AttemptState::Succeeded),
-            RunOutcome::Failed => attempts.last().is_some_and(|attempt| attempt.state == AttemptState::Failed),
+            RunOutcome::Failed => attempts.last().is_some_and(Attempt::has_failed),
             RunOutcome::Cancelled => true,
             // An interrupted run is given up only under at-most-once delivery. That policy is unknown here if the
             // leader recorded an attempt and never began it.

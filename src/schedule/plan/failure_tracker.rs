@@ -18,6 +18,8 @@ use super::state_diff::StateDiff;
 pub(crate) struct FailureReport {
     /// The occurrence of the run, or the latest of the missed occurrences.
     pub(crate) occurrence: Occurrence,
+    /// The [former name](super::OpenRun::former_name) of the job, which the run's id has kept.
+    pub(crate) former_name: Option<String>,
     pub(crate) cause: FailureCause,
     pub(crate) attempts: u32,
     pub(crate) host: Option<String>,
@@ -45,7 +47,8 @@ impl FailureReport {
         let StateDiff { ended, stopped, missed, .. } = StateDiff::between(before, after);
         let report_run = |occurrence, attempts, cause| {
             let host = after.failed.as_ref().and_then(|LastFailure(_, host, _)| host.clone());
-            Self { occurrence, cause, attempts, host, reason: after.failure.clone() }
+            let former_name = before.open_run(occurrence).and_then(|run| run.former_name.clone());
+            Self { occurrence, former_name, cause, attempts, host, reason: after.failure.clone() }
         };
 
         let mut reports = Vec::new();
@@ -67,6 +70,7 @@ impl FailureReport {
             if matches!(why, MissReason::Late | MissReason::Overlap) {
                 reports.push(Self {
                     occurrence: Occurrence::Scheduled(after.last_missed(why).unwrap_or(after.decided)),
+                    former_name: None,
                     cause: FailureCause::Missed { why, number, total: after.totals.missed(why) },
                     attempts: 0,
                     host: None,
@@ -82,6 +86,7 @@ impl FailureReport {
     pub(crate) fn of_removed(state: &JobState) -> Vec<Self> {
         let open_runs = state.open.iter().map(|run| Self {
             occurrence: run.occurrence,
+            former_name: run.former_name.clone(),
             cause: FailureCause::Removed { has_failed: state.has_failed(run) },
             attempts: run.attempt,
             host: state.host.clone(),
@@ -89,6 +94,7 @@ impl FailureReport {
         });
         let background = state.background.iter().map(|work| Self {
             occurrence: work.occurrence(),
+            former_name: None,
             cause: FailureCause::Background,
             attempts: work.attempts(),
             host: state.host.clone(),

@@ -116,9 +116,11 @@ pub(crate) struct RecordMove {
     pub(crate) tombstone: JobState,
 }
 
-/// Returns the writes with which the leader with the fencing token `token` moves the record `old` to a new name, whose
-/// current record is `new`. Returns `None` if the record has already moved, or if a later leader has taken over.
+/// Returns the writes with which the leader with the fencing token `token` moves the record `old` from `old_name` to a
+/// new name, whose current record is `new`. Returns `None` if the record has already moved, or if a later leader has
+/// taken over.
 pub(crate) fn plan_record_move(
+    old_name: &str,
     old: &JobState,
     new: Option<&JobState>,
     token: u64,
@@ -130,7 +132,7 @@ pub(crate) fn plan_record_move(
     }
 
     let needs_copy = new.is_none_or(|new| new.has_moved || new.token <= old.token);
-    let copy = if needs_copy { Some(copy_record(old, new, token, source)) } else { None };
+    let copy = if needs_copy { Some(copy_record(old_name, old, new, token, source)) } else { None };
     let tombstone = JobState {
         token,
         served: old.served,
@@ -142,12 +144,19 @@ pub(crate) fn plan_record_move(
     Some(RecordMove { copy, tombstone })
 }
 
-fn copy_record(old: &JobState, new: Option<&JobState>, token: u64, source: RenameSource) -> JobState {
+fn copy_record(old_name: &str, old: &JobState, new: Option<&JobState>, token: u64, source: RenameSource) -> JobState {
     let mut copy = JobState { token, ..old.clone() };
     if let Some(new) = new {
         // The new name has been in use before, and the runs from that time must not be repeated (S2).
         copy.decided = copy.decided.max(new.decided);
         copy.served = copy.served.max(new.served);
+    }
+    for run in &mut copy.open {
+        run.former_name = match source {
+            RenameSource::Declared => run.former_name.take().or_else(|| Some(old_name.to_owned())),
+            // The new job may be other work, which the old job's idempotency key would suppress.
+            RenameSource::Guessed => None,
+        };
     }
     if source == RenameSource::Guessed {
         restrict_to_timetable(&mut copy);

@@ -49,6 +49,10 @@ pub(crate) struct OpenRun {
     /// be this job under an earlier name. A retry might run the wrong job (S9).
     #[serde(rename = "last", default, skip_serializing_if = "is_default")]
     pub(crate) is_last_attempt: bool,
+    /// The name that the job had when the run began, if the job has since been renamed. The run's id keeps that name,
+    /// because the id is the idempotency key of all attempts.
+    #[serde(rename = "job", default, skip_serializing_if = "is_default")]
+    pub(crate) former_name: Option<String>,
 }
 
 impl OpenRun {
@@ -506,13 +510,14 @@ impl JobState {
             token: Some(token),
             at: now,
             is_repeatable,
-            was_interrupted: previous.is_some_and(|run| run.was_interrupted),
+            was_interrupted: previous.as_ref().is_some_and(|run| run.was_interrupted),
             is_draining: false,
             is_last_attempt: false,
+            former_name: previous.and_then(|run| run.former_name),
         });
     }
 
-    /// Marks a run as interrupted by the crash or the lost lease of its leader, and schedules its next attempt at `at`.
+    /// Marks a run as interrupted by a crash, a lost lease or an outage, and schedules its next attempt at `at`.
     pub(super) fn requeue_interrupted(&mut self, occurrence: Occurrence, at: Timestamp) {
         if let Some(run) = self.open.iter_mut().find(|run| run.occurrence == occurrence) {
             run.token = None;

@@ -28,7 +28,8 @@
 //! - S5: No run starts while its job is paused, unless an operator triggers it.
 //! - S6: An occurrence runs unless it was due in a pause, is no longer in the timetable, or is dropped by the job's
 //!   policy. Waiting for an orderly drain does not make it late, and a renamed job counts as the same job.
-//! - S7: A run that fails by itself is recorded as failed, even while the term is ending.
+//! - S7: A run that fails by itself is recorded as failed, even while the term is ending. An at-least-once run that stops
+//!   for an outage is not.
 //! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt.
 //! - S9: A job runs only for the times of its own timetable, and for requests that operators have made for this very
 //!   job. A job whose name is derived from its command does not catch up on times when the leader had neither that job
@@ -64,7 +65,7 @@ pub(crate) use job_rename::{
     JobIdentity, JobRename, RecordMove, RenameSource, find_renames, plan_record_move, reset_restored_job,
 };
 pub(crate) use job_state::{BACKGROUND_STOPPED, JobState, LastFailure, MissReason, OpenRun, PastRun, RunOutcome};
-pub(crate) use job_term::{JobStep, JobTerm, RunEnd};
+pub(crate) use job_term::{JobStep, JobTerm, MAY_HAVE_FINISHED, RunEnd};
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// What happens to a run that was interrupted: its process crashed, or lost the leadership.
+/// What happens to a run that was interrupted: its process crashed, or lost or gave up the leadership.
 ///
 /// There is no default, because the right choice depends on the effect of the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -19,7 +19,9 @@ where
     let elector = election.elector().stop_after_failure(true).build().unwrap();
     let job = Job::every("mails", seconds(10)).at_most_once().timeout(seconds(timeout_seconds));
     let (sender, failures) = channel();
-    let schedule = Schedule::builder(&elector).job(job, work).on_failure(move |failure| sender.send(failure).unwrap());
+    let schedule = Schedule::builder(&elector)
+        .job(job, work)
+        .on_failure(move |failure| std::future::ready(_ = sender.send(failure)));
 
     let service = schedule.build().unwrap().start().unwrap();
     election.elect().await.unwrap();
@@ -62,7 +64,8 @@ async fn error_during_a_drain_is_shown_with_the_interruption() {
 
     let failure = first_failure(60, fail_in_drain).await;
 
-    assert_eq!(failure.to_string(), "mails@1970-01-01T00:00:20Z was interrupted: its leader stopped first (refused)");
+    let reason = "its term ended first, with the reason shut_down";
+    assert_eq!(failure.to_string(), format!("mails@1970-01-01T00:00:20Z was interrupted: {reason} (refused)"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,7 +37,7 @@ fn start(locks: &LockClient, outbox: Sender<u64>) -> Result<ServiceHandle, Error
             let outbox = outbox.clone(); // one clone of your state per run
             async move { Ok(send_mails(run, outbox).await?) }
         })
-        .on_failure(|failure| eprintln!("{failure}"))
+        .on_failure(async |failure| eprintln!("{failure}"))
         .build()?
         .start()
 }

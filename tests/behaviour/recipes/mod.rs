@@ -1,7 +1,7 @@
 //! The code that users copy, when its work fails, during a deploy, and when its lease is lost.
 
 mod fenced_writes;
-mod job_alerts;
+mod first_schedule;
 mod job_failures;
 mod leaders;
 mod mail_job;

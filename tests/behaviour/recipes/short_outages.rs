@@ -1,4 +1,4 @@
-//! The advice of `docs/scheduling.md` to give a `retry` to an at-least-once job that calls `ensure`.
+//! An at-least-once job that calls `ensure` before each step, in outages of DynamoDB.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,9 +58,8 @@ async fn run_with_a_retry_finishes_after_an_outage_of_any_length() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_without_a_retry_is_lost_in_an_outage_that_its_leader_survives() {
+async fn run_without_a_retry_finishes_after_an_outage_of_any_length() {
     let outages = outages_that_lose_the_run(job()).await;
 
-    assert_ne!(outages, [0; 0]);
-    assert!(outages.iter().all(|outage| *outage < 8), "a lost lease must repeat the run: {outages:?}");
+    assert_eq!(outages, [0; 0]);
 }

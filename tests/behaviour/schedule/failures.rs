@@ -14,7 +14,7 @@ impl Reports {
     fn schedule_on(&self, locks: &LockClient, host: &str) -> ScheduleBuilder {
         let elector = Elector::builder(locks, "e").candidate_name(host).build().unwrap();
         let reports = self.clone();
-        Schedule::builder(&elector).on_failure(move |failure| {
+        Schedule::builder(&elector).on_failure(move |failure| -> Ready<()> {
             reports.0.lock().unwrap().push(failure);
             panic!("a callback that panics harms nothing");
         })

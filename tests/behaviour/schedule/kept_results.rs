@@ -55,13 +55,24 @@ async fn result_is_unknown_after_five_later_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_is_reported_as_withdrawn_after_five_later_runs_and_a_cancellation() {
+async fn result_is_unknown_after_five_later_runs_and_a_cancellation() {
     let (replica, id) = first_run_before(KEPT_RESULTS).await;
 
-    let cancellation = replica.admin.cancel("j").await.unwrap();
+    replica.admin.cancel("j").await.unwrap();
+    let error = within(1_000, replica.admin.wait_for_run(&id)).await.unwrap_err();
+
+    assert_contains(error, "neither pending nor among the last five");
+}
+
+#[tokio::test(start_paused = true)]
+async fn trigger_that_no_leader_has_served_is_reported_as_withdrawn() {
+    let (replica, _) = first_run_before(1).await;
+    replica.service.elector().pause().await;
+    let id = replica.admin.trigger("j").await.unwrap();
+
+    replica.admin.cancel("j").await.unwrap();
     let run = within(1_000, replica.admin.wait_for_run(&id)).await.unwrap();
 
     assert_eq!(run.state, RunState::Cancelled);
     assert_eq!(run.reason.as_deref(), Some("an operator withdrew its trigger"));
-    assert_eq!(cancellation.withdrawn, [""; 0], "`cancel` itself knows that the run had started");
 }

@@ -1,5 +1,6 @@
 //! Jobs that run on the leader, in simulated time, which begins in 1970.
 
+mod alerts;
 mod catch_up;
 mod drains;
 mod failures;
@@ -11,6 +12,7 @@ mod losses;
 mod operators;
 mod permissions;
 mod progress;
+mod random_runs;
 mod records;
 mod reloads;
 mod renames;
@@ -18,6 +20,7 @@ mod repeated_requests;
 mod replaced_runs;
 mod restored;
 mod stepping_in;
+mod stop_checks;
 mod stopped_runs;
 mod terms;
 

@@ -36,7 +36,10 @@ impl Replica {
         let started_by_job = Arc::clone(&started);
         let reported_by_hook = Arc::clone(&reported);
         let schedule = Schedule::builder(&elector)
-            .on_failure(move |failure| *reported_by_hook.lock().unwrap() += failure.missed)
+            .on_failure(move |failure| {
+                *reported_by_hook.lock().unwrap() += failure.missed;
+                std::future::ready(())
+            })
             .job(job, move |run: Run| {
                 let due = run.scheduled_at().duration_since(SystemTime::UNIX_EPOCH).unwrap();
                 started_by_job.lock().unwrap().push(due.as_secs() / 60);

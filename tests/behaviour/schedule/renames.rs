@@ -232,7 +232,7 @@ async fn deploy_each_minute(crontabs: impl IntoIterator<Item = JobSet>) -> (Vec<
     for jobs in crontabs {
         let sender = sender.clone();
         let builder = Schedule::builder(&new_elector(&locks)).jobs(jobs);
-        let builder = builder.on_failure(move |failure| sender.send(failure.run_id).unwrap());
+        let builder = builder.on_failure(move |failure| ready(_ = sender.send(failure.run_id)));
         let (schedule, service) = start_schedule(builder);
         sleep(5_000).await;
         missed = schedule.admin().jobs().await.unwrap().iter().map(|job| job.missed).sum();
@@ -430,4 +430,54 @@ async fn start_that_is_applied_late_runs_once_after_a_rename_or_a_removal() {
             assert_eq!(scheduled_minutes(log), [1]);
         }
     }
+}
+
+/// Deploys one release after the other, each with one of `jobs`. Each deploy interrupts the job's run. Returns the ids
+/// of the attempts.
+async fn ids_through_deploys<const N: usize>(jobs: [Job; N]) -> Vec<String> {
+    let locks = scheduler().await;
+    let log = Log::default();
+    for job in jobs {
+        let (_, service) = start(&locks, job.at_least_once(), &log, fail_when_cancelled);
+        sleep(70_000).await;
+        shut_down(service).await.unwrap();
+    }
+    log.ids()
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_run_keeps_its_id_through_declared_renames_and_a_rollback() {
+    let releases = [once("a"), once("b").replaces("a"), once("b"), once("c").replaces("b"), once("b").replaces("c")];
+
+    let ids = ids_through_deploys(releases).await;
+
+    assert_eq!(ids, ["a@1970-01-01T00:01:00Z"; 5]);
+}
+
+/// The new job may be other work, which an idempotency key of the old job would suppress.
+#[tokio::test(start_paused = true)]
+async fn interrupted_run_gets_the_new_id_after_a_guessed_rename() {
+    let ids = ids_through_deploys([once(OLD).derived_name(), once(NEW).derived_name()]).await;
+
+    assert_eq!(ids, [OLD, NEW].map(|name| format!("{name}@1970-01-01T00:01:00Z")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_and_report_keep_the_id_of_a_renamed_run_and_later_runs_have_the_new_name() {
+    let locks = scheduler().await;
+    let log = Log::default();
+    let job = |name| every_minute(name).retry(1, SECOND * 20);
+    let fail = || log.before(|_| ready(Err("no disk".into())));
+    let (sender, reported) = std::sync::mpsc::channel();
+    let builder = Schedule::builder(&new_elector(&locks)).job(job("a"), fail());
+    let (schedule, _service) = start_schedule(builder.on_failure(move |failure| ready(_ = sender.send(failure))));
+    sleep(70_000).await;
+
+    schedule.replace_jobs(JobSet::new().job(job("b").replaces("a"), fail())).unwrap();
+    sleep(60_000).await;
+
+    assert_eq!(log.ids(), ["a@1970-01-01T00:01:00Z", "a@1970-01-01T00:01:00Z", "b@1970-01-01T00:02:00Z"]);
+    let failure = reported.try_recv().unwrap();
+    assert_eq!(failure.job, "b");
+    assert_eq!(failure.run_id, "a@1970-01-01T00:01:00Z");
 }

@@ -44,7 +44,8 @@ async fn restored_job_neither_retries_a_reported_failure_nor_reports_it_again() 
     let log = Log::default();
     let job = with_derived_name(1).retry(3, MINUTE);
     let (sender, reported) = std::sync::mpsc::channel();
-    let builder = Schedule::builder(&new_elector(&locks)).on_failure(move |failure| sender.send(failure.kind).unwrap());
+    let builder = Schedule::builder(&new_elector(&locks))
+        .on_failure(move |failure| std::future::ready(_ = sender.send(failure.kind)));
     let (schedule, _service) = start_schedule(builder.job(job.clone(), async |_| Err("broken".into())));
     remove_for_minutes_two_and_three(&schedule, &job).await;
 

@@ -1,36 +1,31 @@
-//! What becomes of a run that stops early because its term ends. Only an error says that the run is not finished.
+//! What becomes of a run that is told to stop: by the end of its term, by an outage, or by an operator.
 
-use std::future::pending;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
 
-use dynamo_elector::BoxError;
-use dynamo_elector::schedule::{Delivery, FailureKind};
+use dynamo_elector::schedule::{Delivery, FailureKind, JobFailure};
+use dynamo_elector::{Demoted, Leadership, Service};
+use tokio::task::JoinSet;
 
+use super::stop_checks::{Check, Returns};
 use super::*;
+use crate::checks::poll_for;
+use crate::support::{cut, millis};
 
+const DELIVERIES: [Delivery; 2] = [Delivery::AtLeastOnce, Delivery::AtMostOnce];
+
+/// What happens during the run.
 #[derive(Debug, Clone, Copy)]
-enum TermEnd {
+enum Event {
+    Nothing,
     Deploy,
     /// DynamoDB is unreachable until just after the cancellation token has fired.
-    Outage,
+    LongOutage,
+    /// DynamoDB is unreachable until less than 3 s of the lease have been left for a while. The term goes on.
+    ShortOutage,
+    Cancel,
 }
 
-/// How the run learns that it must stop.
-#[derive(Debug, Clone, Copy)]
-enum Wait {
-    Cancelled,
-    Token,
-    Guard,
-}
-
-/// What the run returns when it has stopped early.
-#[derive(Debug, Clone, Copy)]
-enum Returns {
-    Error,
-    Ok,
-}
-
-/// What users can see of the run after the failover.
+/// What users can see of the run afterwards.
 #[derive(Debug, PartialEq)]
 struct Report {
     attempts: Vec<u32>,
@@ -38,104 +33,328 @@ struct Report {
     failures: Vec<FailureKind>,
 }
 
-const CASES: [(TermEnd, Wait); 6] = [
-    (TermEnd::Deploy, Wait::Cancelled),
-    (TermEnd::Deploy, Wait::Token),
-    (TermEnd::Deploy, Wait::Guard),
-    (TermEnd::Outage, Wait::Cancelled),
-    (TermEnd::Outage, Wait::Token),
-    (TermEnd::Outage, Wait::Guard),
-];
-
-/// The first attempt works until it must stop. A later attempt finishes immediately.
-async fn stop_early(run: Run, wait: Wait, returns: Returns) -> WorkResult {
-    if run.attempt() > 1 {
-        return Ok(());
+impl Report {
+    fn repeated() -> Self {
+        Self { attempts: vec![1, 2], states: vec!["succeeded"], failures: vec![] }
     }
 
-    let error: BoxError = match wait {
-        Wait::Cancelled => {
-            run.cancelled().await;
-            "stopped early".into()
-        }
-        Wait::Token => {
-            run.leadership().token().cancelled().await;
-            "stopped early".into()
-        }
-        Wait::Guard => run.leadership().guard(pending::<()>()).await.unwrap_err().into(),
-    };
-
-    match returns {
-        Returns::Error => Err(error),
-        Returns::Ok => Ok(()),
+    fn once(state: &'static str, failure: Option<FailureKind>) -> Self {
+        Self { attempts: vec![1], states: vec![state], failures: failure.into_iter().collect() }
     }
 }
 
-/// Triggers a run on the first of two replicas, and ends that replica's term during the run.
-async fn end_term_during_run(delivery: Delivery, end: TermEnd, wait: Wait, returns: Returns) -> Report {
+fn job(delivery: Delivery) -> Job {
+    Job::once("j", at_second(2)).delivery(delivery)
+}
+
+fn collect_failures(builder: ScheduleBuilder) -> (ScheduleBuilder, Receiver<JobFailure>) {
+    let (sender, failures) = channel();
+    (builder.on_failure(move |failure| ready(_ = sender.send(failure))), failures)
+}
+
+/// Lets `event` happen to the first of two replicas, during the first attempt of `job`. Later attempts succeed.
+async fn report_after<F, Fut>(event: Event, job: Job, work: F) -> (Report, Vec<JobFailure>)
+where
+    F: Fn(Run) -> Fut + Copy + Send + Sync + 'static,
+    Fut: Future<Output = WorkResult> + Send + 'static,
+{
     let [one, two] = scheduler().pair().await;
     let log = Log::default();
-    let (report_failure, failures) = channel();
     let start_replica = |locks: &LockClient| {
-        let report_failure = report_failure.clone();
-        let work = log.before(move |run| stop_early(run, wait, returns));
-        let builder = Schedule::builder(&new_elector(locks)).job(Job::on_trigger("j").delivery(delivery), work);
-        start_schedule(builder.control_poll(SECOND).on_failure(move |failure| _ = report_failure.send(failure.kind)))
+        let work = log.before(move |run: Run| async move { if run.attempt() == 1 { work(run).await } else { Ok(()) } });
+        let builder = Schedule::builder(&new_elector(locks)).job(job.clone(), work).control_poll(SECOND * 2);
+        let (builder, failures) = collect_failures(builder);
+        (start_schedule(builder), failures)
     };
-    let (_, first) = start_replica(&one);
+    let ((_, first), first_failures) = start_replica(&one);
     sleep(1_000).await;
-    let (schedule, _second) = start_replica(&two);
-    schedule.admin().trigger("j").await.unwrap();
-    sleep(2_000).await;
+    let ((schedule, _second), second_failures) = start_replica(&two);
+    sleep(2_100).await;
     assert_eq!(log.attempts(), [1]);
 
-    match end {
-        TermEnd::Deploy => shut_down(first).await.unwrap(),
-        TermEnd::Outage => {
-            let term_ended = first.elector().leadership().unwrap().cancelled();
-            one.faults.set(|_| Fault::LoseRequest);
+    let leadership = first.elector().leadership().unwrap();
+    let term_ended = leadership.cancelled();
+    match event {
+        Event::Nothing => drop(leadership),
+        Event::Deploy => {
+            drop(leadership);
+            shut_down(first).await.unwrap();
+        }
+        Event::LongOutage => {
+            drop(leadership);
+            cut(&one.faults);
             within(10_000, term_ended).await;
             one.faults.set(|_| Fault::Deliver);
         }
+        Event::ShortOutage => {
+            one.faults.set(|_| Fault::Throttle);
+            within(10_000, poll_for("the lease to run short", 10, || leadership.remaining() < millis(2_400))).await;
+            one.faults.set(|_| Fault::Deliver);
+            sleep(3_000).await;
+            assert_eq!(leadership.end_reason(), None, "the term must survive the outage");
+        }
+        Event::Cancel => _ = schedule.admin().cancel("j").await.unwrap(),
     }
     sleep(15_000).await;
 
-    Report { attempts: log.attempts(), states: past_states(&schedule).await, failures: failures.try_iter().collect() }
+    let failures: Vec<_> = first_failures.try_iter().chain(second_failures.try_iter()).collect();
+    let kinds = failures.iter().map(|failure| failure.kind).collect();
+    (Report { attempts: log.attempts(), states: past_states(&schedule).await, failures: kinds }, failures)
 }
 
-#[tokio::test(start_paused = true)]
-async fn run_that_stops_with_an_error_is_repeated_under_at_least_once() {
-    for (end, wait) in CASES {
-        let _case = case!(end, wait);
+async fn stop_early(run: Run, check: Check, returns: Returns) -> WorkResult {
+    let error = check.take_steps(&run, 1_000).await.unwrap_err();
+    returns.after(error)
+}
 
-        let report = end_term_during_run(Delivery::AtLeastOnce, end, wait, Returns::Error).await;
+async fn assert_cut_run_is_repeated_or_reported(event: Event, returns: Returns) {
+    for check in Check::ALL {
+        let _case = case!(event, check, returns);
+        let work = move |run| stop_early(run, check, returns);
 
-        assert_eq!(report, Report { attempts: vec![1, 2], states: vec!["succeeded"], failures: vec![] });
+        let (at_least_once, _) = report_after(event, job(Delivery::AtLeastOnce), work).await;
+        let (at_most_once, _) = report_after(event, job(Delivery::AtMostOnce), work).await;
+
+        assert_eq!(at_least_once, Report::repeated());
+        assert_eq!(at_most_once, Report::once("interrupted", Some(FailureKind::Interrupted)));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_that_stops_with_an_error_is_reported_under_at_most_once() {
-    for (end, wait) in CASES {
-        let _case = case!(end, wait);
-
-        let report = end_term_during_run(Delivery::AtMostOnce, end, wait, Returns::Error).await;
-
-        let failures = vec![FailureKind::Interrupted];
-        assert_eq!(report, Report { attempts: vec![1], states: vec!["interrupted"], failures });
-    }
+async fn run_that_stops_with_ok_in_a_deploy_is_repeated_or_reported() {
+    assert_cut_run_is_repeated_or_reported(Event::Deploy, Returns::Ok).await;
 }
 
-/// A run may finish its batch after the cancellation, and must not run again then.
 #[tokio::test(start_paused = true)]
-async fn run_that_stops_with_ok_is_a_success() {
-    for delivery in [Delivery::AtLeastOnce, Delivery::AtMostOnce] {
-        for (end, wait) in CASES {
-            let _case = case!(delivery, end, wait);
+async fn run_that_stops_with_an_error_in_a_deploy_is_repeated_or_reported() {
+    assert_cut_run_is_repeated_or_reported(Event::Deploy, Returns::Error).await;
+}
 
-            let report = end_term_during_run(delivery, end, wait, Returns::Ok).await;
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_with_ok_in_a_long_outage_is_repeated_or_reported() {
+    assert_cut_run_is_repeated_or_reported(Event::LongOutage, Returns::Ok).await;
+}
 
-            assert_eq!(report, Report { attempts: vec![1], states: vec!["succeeded"], failures: vec![] });
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_with_an_error_in_a_long_outage_is_repeated_or_reported() {
+    assert_cut_run_is_repeated_or_reported(Event::LongOutage, Returns::Error).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn report_of_a_run_that_stops_with_ok_names_the_call_that_it_may_lack() {
+    let work = |run| stop_early(run, Check::Token, Returns::Ok);
+
+    let (_, failures) = report_after(Event::Deploy, job(Delivery::AtMostOnce), work).await;
+
+    assert_contains(&failures[0], "may have finished");
+    assert_contains(&failures[0], "Run::finished");
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_declares_itself_finished_succeeds_although_it_was_told_to_stop() {
+    let finish_after_check = async |run: Run| {
+        Check::Ensure.take_steps(&run, 1_000).await.unwrap_err();
+        run.finished();
+        Ok(())
+    };
+
+    for event in [Event::Deploy, Event::LongOutage, Event::ShortOutage] {
+        for delivery in DELIVERIES {
+            let _case = case!(event, delivery);
+
+            let (report, _) = report_after(event, job(delivery), finish_after_check).await;
+
+            assert_eq!(report, Report::once("succeeded", None));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_finishes_in_the_drain_without_being_told_to_stop_succeeds() {
+    for check in [Check::Dismissed, Check::IsValid, Check::Remaining] {
+        for delivery in DELIVERIES {
+            let _case = case!(check, delivery);
+            let work = move |run: Run| async move {
+                check.take_steps(&run, 10).await?;
+                assert!(run.leadership().clone().hard_limit_in() > SECOND);
+                Ok(())
+            };
+
+            let (report, _) = report_after(Event::Deploy, job(delivery), work).await;
+
+            assert_eq!(report, Report::once("succeeded", None));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_succeeds_whatever_it_checks_while_nothing_stops_it() {
+    for check in Check::ALL {
+        let _case = case!(check);
+        let work = move |run: Run| async move {
+            check.take_steps(&run, 4).await?;
+            // A run may use its token to stop its own tasks.
+            run.leadership().token().cancel();
+            Ok(())
+        };
+
+        let (report, _) = report_after(Event::Nothing, job(Delivery::AtMostOnce), work).await;
+
+        assert_eq!(report, Report::once("succeeded", None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_with_ok_for_an_operator_is_cancelled() {
+    for check in [Check::Cancelled, Check::Dismissed] {
+        for delivery in DELIVERIES {
+            let _case = case!(check, delivery);
+            let work = move |run| stop_early(run, check, Returns::Ok);
+
+            let (report, _) = report_after(Event::Cancel, job(delivery).retry(1, SECOND), work).await;
+
+            assert_eq!(report, Report::once("cancelled", None));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_least_once_run_that_stops_in_a_short_outage_is_repeated() {
+    for check in [Check::Ensure, Check::ViewEnsure, Check::EnsureInThread] {
+        for returns in Returns::ALL {
+            for clean_up_ms in [0, 5_000] {
+                let _case = case!(check, returns, clean_up_ms);
+                let work = move |run: Run| async move {
+                    let result = stop_early(run.clone(), check, returns).await;
+                    // A shorter step still fits into the lease, but that does not mean that the run goes on.
+                    run.ensure(SECOND).unwrap();
+                    sleep(clean_up_ms).await;
+                    result
+                };
+
+                let (report, _) = report_after(Event::ShortOutage, job(Delivery::AtLeastOnce), work).await;
+
+                assert_eq!(report, Report::repeated());
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_most_once_run_that_fails_in_a_short_outage_is_reported_and_not_repeated() {
+    for returns in [Returns::Error, Returns::OtherError] {
+        let _case = case!(returns);
+        let work = move |run| stop_early(run, Check::Ensure, returns);
+
+        let (report, _) = report_after(Event::ShortOutage, job(Delivery::AtMostOnce), work).await;
+
+        assert_eq!(report, Report::once("failed", Some(FailureKind::Failed)));
+    }
+}
+
+/// A retry of an at-most-once job relies on an error, which means that nothing has happened.
+#[tokio::test(start_paused = true)]
+async fn at_most_once_run_that_may_have_finished_is_reported_and_not_retried() {
+    let job = job(Delivery::AtMostOnce).retry(1, SECOND);
+    let ask_too_much = async |run: Run| Returns::Ok.after(run.ensure(MINUTE).unwrap_err().into());
+    let stop_for_outage = |run| stop_early(run, Check::Ensure, Returns::Ok);
+
+    let after_long_step = report_after(Event::Nothing, job.clone(), ask_too_much).await;
+    let after_outage = report_after(Event::ShortOutage, job, stop_for_outage).await;
+
+    for (report, failures) in [after_long_step, after_outage] {
+        assert_eq!(report, Report::once("interrupted", Some(FailureKind::Interrupted)));
+        assert!(failures[0].reason.starts_with("it returned `Ok`"), "{}", failures[0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_waits_out_a_short_outage_succeeds() {
+    let wait_before_each_step = async |run: Run| {
+        for _ in 0..20 {
+            while run.ensure(SECOND * 3).is_err() {
+                sleep(100).await;
+            }
+            sleep(500).await;
+        }
+        Ok(())
+    };
+
+    for delivery in DELIVERIES {
+        let _case = case!(delivery);
+
+        let (report, _) = report_after(Event::ShortOutage, job(delivery), wait_before_each_step).await;
+
+        assert_eq!(report, Report::once("succeeded", None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_failure_in_a_short_outage_is_not_repeated() {
+    let work = async |run: Run| {
+        let error = Check::Ensure.take_steps(&run, 1_000).await.unwrap_err();
+        Err(run.own_failure(error))
+    };
+
+    let (report, _) = report_after(Event::ShortOutage, job(Delivery::AtLeastOnce), work).await;
+
+    assert_eq!(report, Report::once("failed", Some(FailureKind::Failed)));
+}
+
+async fn assert_asking_too_much_fails_once(returns: Returns) {
+    let work = move |run: Run| async move { returns.after(run.ensure(MINUTE).unwrap_err().into()) };
+
+    let (report, _) = report_after(Event::Nothing, job(Delivery::AtLeastOnce), work).await;
+
+    assert_eq!(report, Report::once("failed", Some(FailureKind::Failed)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_asks_for_more_than_the_lease_fails_once() {
+    assert_asking_too_much_fails_once(Returns::Error).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_asks_for_more_than_the_lease_and_returns_ok_fails_once() {
+    assert_asking_too_much_fails_once(Returns::Ok).await;
+}
+
+/// Runs a schedule beside other work, which fails after 5 s in the first term.
+struct BesideFailingWork {
+    schedule: Schedule,
+    jobs: JoinSet<()>,
+}
+
+impl Service for BesideFailingWork {
+    async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
+        let schedule = self.schedule.clone();
+        let view = leadership.view();
+        self.jobs.spawn(async move { schedule.lead(view).await });
+
+        sleep(5_000).await;
+        if leadership.fencing_token() == 1 { Err("the broker is gone".into()) } else { Ok(()) }
+    }
+
+    async fn on_demoted(&mut self, _: Demoted) {
+        std::mem::take(&mut self.jobs).join_all().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn report_of_an_interrupted_run_says_why_its_term_has_ended() {
+    // A run that checks only `dismissed` is dropped at the end of the drain.
+    for check in [Check::Cancelled, Check::Ensure, Check::Dismissed] {
+        let _case = case!(check);
+        let locks = scheduler().await;
+        let elector = new_elector(&locks);
+        let work = move |run| stop_early(run, check, Returns::Error);
+        let (builder, failures) = collect_failures(Schedule::builder(&elector).job(job(Delivery::AtMostOnce), work));
+
+        let service = BesideFailingWork { schedule: builder.build().unwrap(), jobs: JoinSet::new() };
+        let _service = elector.start(service).unwrap();
+        sleep(40_000).await;
+
+        let reasons: Vec<_> = failures.try_iter().map(|failure| failure.reason).collect();
+        assert_eq!(reasons, ["its term ended first, with the reason work_failed"]);
     }
 }

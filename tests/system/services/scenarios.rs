@@ -148,6 +148,7 @@ async fn job_ends_as_it_is_dropped() {
         if failure.kind == FailureKind::Failed {
             *background_work.lock().unwrap() = None;
         }
+        ready(())
     };
     let builder = Schedule::builder(&elector).job(each_second("lingers"), linger_then_fail);
     let schedule = builder.on_failure(end_background_work).build().unwrap();

@@ -154,7 +154,11 @@ impl JobRunner {
     /// Converts the outcome of a command into the result that the schedule records.
     fn attempt_result(&self, outcome: CommandOutcome, lease: &RunLease, tail: OutputTail) -> WorkResult {
         let (stop_reason, code) = match outcome {
-            CommandOutcome::Exited(0) => return Ok(()),
+            // The supervisor watches the run's signals, but the command was not stopped, so its work is complete.
+            CommandOutcome::Exited(0) => {
+                lease.run.finished();
+                return Ok(());
+            }
             // The command died of the signal that is stopping this program. That is an interruption and no failure,
             // because a service manager may signal all processes of a service at once.
             CommandOutcome::Exited(code) if self.supervisor.stop_signal().map(exit::of_signal) == Some(code) => {

@@ -432,7 +432,9 @@ impl World {
         for (old_name, source) in std::mem::take(&mut driver.former_names) {
             let Some(old) = self.record(&old_name) else { continue };
             let own = self.record(&driver.name);
-            let Some(record_move) = plan_record_move(old, own, driver.fencing_token, source) else { continue };
+            let Some(record_move) = plan_record_move(&old_name, old, own, driver.fencing_token, source) else {
+                continue;
+            };
 
             let version = self.next_id();
             if let Some(copy) = record_move.copy {

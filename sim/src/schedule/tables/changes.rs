@@ -196,7 +196,8 @@ fn name_that_returns_repeats_nothing_that_was_due_for_its_successor() {
             let mut job = Job::new(cron("0 * * * *", "UTC"), Policy { catch_up, ..policy() }, "2026-05-01T09:30:00Z");
             job.pass("2026-05-01T10:10:00Z");
             assert_eq!(job.started(), ["10:00"]);
-            job.record = Some(plan_record_move(job.record.as_ref().unwrap(), None, 1, source).unwrap().tombstone);
+            job.record =
+                Some(plan_record_move("old", job.record.as_ref().unwrap(), None, 1, source).unwrap().tombstone);
             job.outage("2026-05-01T12:00:02Z");
             job.pass("2026-05-01T13:10:00Z");
             assert_eq!(job.started(), ["13:00"], "{source:?}, {catch_up:?}");

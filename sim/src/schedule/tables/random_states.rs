@@ -48,6 +48,7 @@ fn open() -> impl Strategy<Value = Vec<OpenRun>> {
     runs.prop_map(|runs| {
         let open = |(occurrence, attempt, fencing_token, at, (is_repeatable, was_interrupted))| OpenRun {
             is_last_attempt: false,
+            former_name: None,
             occurrence,
             attempt,
             token: fencing_token,

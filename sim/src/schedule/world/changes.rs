@@ -156,7 +156,7 @@ impl World {
 
             self.control.rename(rename);
             if let Some(old) = &self.records[job].state
-                && let Some(record_move) = plan_record_move(old, None, fencing_token, rename.source)
+                && let Some(record_move) = plan_record_move(&rename.old, old, None, fencing_token, rename.source)
                 && let Some(copy) = record_move.copy
             {
                 // In the crate, a tombstone in the old record refuses late writes of earlier leaders. Here the new

@@ -1,7 +1,7 @@
 //! How a leader executes the steps of its jobs, and what the network does to its requests.
 
 use super::*;
-use crate::plan::{JobState, JobStep, Occurrence, OpenRun};
+use crate::plan::{JobState, JobStep, Occurrence, OpenRun, Retries};
 use crate::schedule::audit::CLOCK_ERROR_AFTERMATH;
 use crate::schedule::scenario::ONE_TIME_JOB;
 use crate::schedule::store::JobWrite;
@@ -243,6 +243,8 @@ impl World {
         let end = match self.rng.u8(..18) {
             0 => RunEnd::AmbiguousError(String::new()),
             1 | 2 => RunEnd::Failed(String::new()),
+            3 => RunEnd::RanShort(String::new()),
+            4 => RunEnd::MayHaveFinished { needs_longer_lease: false },
             _ => RunEnd::Succeeded,
         };
         self.after(length..length + 1, Event::RunEnds { fencing_token, run, end });
@@ -252,7 +254,7 @@ impl World {
         let has_succeeded = end == RunEnd::Succeeded;
         let has_failed_by_itself = matches!(end, RunEnd::Failed(_));
         let was_replaced = self.truth.is_replaced(run);
-        let was_alive = self.truth.end_run(run, has_succeeded);
+        let was_alive = self.truth.end_run(run, &end);
         if !was_alive {
             return;
         }
@@ -264,6 +266,12 @@ impl World {
         if !has_succeeded && let Some(pause) = driver.policy.retries.pause_after(run.attempt) {
             let retry_at = now + pause.as_secs() as i64 * SECOND;
             self.oracle.job(run.job).on_retry_wait(run.occurrence, retry_at);
+        }
+        if matches!(end, RunEnd::RanShort(_) | RunEnd::MayHaveFinished { .. }) && run.attempt > 1 {
+            // The backoff before a repetition is that of a retry after the attempt before.
+            let endless = Retries { at_most: u32::MAX, ..driver.policy.retries };
+            let pause = endless.pause_after(run.attempt - 1).unwrap_or_default();
+            self.oracle.job(run.job).on_retry_wait(run.occurrence, now + pause.as_secs() as i64 * SECOND);
         }
         driver.job.on_run_end(run.occurrence, end);
 

@@ -1,0 +1,263 @@
+//! Random jobs go through deploys, handoffs, cancellations and outages. Their work keeps a ledger of what it has really
+//! done, and the schedule's results and alerts must agree with that ledger.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use dynamo_elector::schedule::{Delivery, JobFailure, RunState};
+use fastrand::Rng;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::stop_checks::{Check, Returns};
+use super::*;
+use crate::support::{millis, simulated};
+
+const JOBS: usize = 12;
+const EVENTS: usize = 6;
+
+/// A job that runs once.
+#[derive(Debug, Clone, Copy)]
+struct RandomJob {
+    due_second: u64,
+    delivery: Delivery,
+    steps: u32,
+    check: Check,
+    returns: Returns,
+    clean_up_ms: u64,
+    calls_finished: bool,
+}
+
+impl RandomJob {
+    fn draw(rng: &mut Rng) -> Self {
+        Self {
+            due_second: rng.u64(1..50),
+            delivery: if rng.bool() { Delivery::AtLeastOnce } else { Delivery::AtMostOnce },
+            steps: rng.u32(2..40),
+            check: rng.choice(Check::ALL).unwrap(),
+            returns: rng.choice(Returns::ALL).unwrap(),
+            clean_up_ms: rng.choice([0, 0, 2_000]).unwrap(),
+            calls_finished: rng.bool(),
+        }
+    }
+}
+
+/// What has really happened to the run of one job.
+#[derive(Debug, Clone, Default)]
+struct Entry {
+    attempts: u32,
+    has_finished: bool,
+    is_cancelled: bool,
+    /// The process in which the run has stopped early and returned, if that process was being replaced by a deploy.
+    stopped_in_deploy_of: Option<usize>,
+    /// The processes that have delivered an alert about the run before they exited.
+    alerted_by: Vec<usize>,
+}
+
+#[derive(Clone)]
+struct Ledger(Arc<Mutex<Vec<Entry>>>);
+
+impl Ledger {
+    fn update(&self, job: usize, change: impl FnOnce(&mut Entry)) {
+        change(&mut self.0.lock().unwrap()[job]);
+    }
+}
+
+/// One replica, from its start until a deploy replaces it.
+struct Process {
+    number: usize,
+    ledger: Ledger,
+    is_replaced: AtomicBool,
+    has_exited: AtomicBool,
+    /// Until when the process can't reach DynamoDB, and what happens to its requests meanwhile.
+    outage: Mutex<(Instant, Fault)>,
+}
+
+impl Process {
+    fn start(number: usize, locks: &TestClient, jobs: &[RandomJob], ledger: &Ledger) -> (Arc<Self>, ServiceHandle) {
+        let process = Arc::new(Self {
+            number,
+            ledger: ledger.clone(),
+            is_replaced: AtomicBool::new(false),
+            has_exited: AtomicBool::new(false),
+            outage: Mutex::new((Instant::now(), Fault::Deliver)),
+        });
+        let network = Arc::clone(&process);
+        locks.faults.set(move |_| network.fault());
+
+        let alerter = Arc::clone(&process);
+        let mut builder =
+            Schedule::builder(&new_elector(locks)).on_failure(move |failure| Arc::clone(&alerter).alert(failure));
+        for (index, job) in jobs.iter().copied().enumerate() {
+            let worker = Arc::clone(&process);
+            let settings = Job::once(format!("{index:02}"), at_second(job.due_second)).delivery(job.delivery);
+            builder = builder.job(settings, move |run| Arc::clone(&worker).work(index, job, run));
+        }
+
+        let (_, service) = start_schedule(builder);
+        (process, service)
+    }
+
+    fn fault(&self) -> Fault {
+        let (until, fault) = self.outage.lock().unwrap().clone();
+        if self.has_exited.load(SeqCst) {
+            Fault::LoseRequest
+        } else if Instant::now() < until {
+            fault
+        } else {
+            Fault::Deliver
+        }
+    }
+
+    async fn work(self: Arc<Self>, index: usize, job: RandomJob, run: Run) -> WorkResult {
+        self.ledger.update(index, |entry| entry.attempts += 1);
+
+        let Err(error) = job.check.take_steps(&run, job.steps).await else {
+            self.ledger.update(index, |entry| entry.has_finished = true);
+            if job.calls_finished {
+                run.finished();
+            }
+            return Ok(());
+        };
+
+        if job.clean_up_ms > 0 {
+            sleep(job.clean_up_ms).await;
+        }
+        let has_time_left = !run.leadership().hard_limit_in().is_zero();
+        if self.is_replaced.load(SeqCst) && has_time_left {
+            self.ledger.update(index, |entry| entry.stopped_in_deploy_of = Some(self.number));
+        }
+        job.returns.after(error)
+    }
+
+    async fn alert(self: Arc<Self>, failure: JobFailure) {
+        sleep(2_000).await;
+        if !self.has_exited.load(SeqCst) {
+            self.ledger.update(failure.job.parse().unwrap(), |entry| entry.alerted_by.push(self.number));
+        }
+    }
+
+    async fn exit_after_shutdown(self: Arc<Self>, service: ServiceHandle) {
+        self.is_replaced.store(true, SeqCst);
+        service.shutdown().await.unwrap();
+        self.has_exited.store(true, SeqCst);
+    }
+}
+
+/// Runs two replicas through random events, and then until all runs have ended. Returns the jobs' final statuses.
+async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) -> Vec<JobStatus> {
+    let operator = scheduler().await;
+    let admin = ScheduleAdmin::new(&operator, "e").unwrap();
+    let mut clients = Vec::new();
+    for seed in 2..4 + EVENTS as u64 {
+        clients.push(operator.peer(seed).await);
+    }
+
+    let mut new_processes =
+        clients.iter().enumerate().map(|(number, locks)| Process::start(number, locks, jobs, ledger));
+    let mut replicas: Vec<_> = new_processes.by_ref().take(2).collect();
+    let mut background = JoinSet::new();
+
+    for _ in 0..EVENTS {
+        sleep(rng.u64(1_000..15_000)).await;
+        let leader = replicas.iter().position(|(_, service)| service.elector().leadership().is_some()).unwrap_or(0);
+
+        match rng.u8(..6) {
+            0 | 1 => {
+                let (process, service) = std::mem::replace(&mut replicas[leader], new_processes.next().unwrap());
+                background.spawn(process.exit_after_shutdown(service));
+            }
+            2 => {
+                let elector = replicas[leader].1.elector().clone();
+                background.spawn(async move { _ = elector.hand_off().await });
+            }
+            3 => {
+                let job = rng.usize(..JOBS);
+                let cancellation = admin.cancel(&format!("{job:02}")).await.unwrap();
+                ledger.update(job, |entry| entry.is_cancelled |= !cancellation.runs.is_empty());
+            }
+            _ => {
+                let longest_ms = rng.choice([7_000, 30_000]).unwrap();
+                let until = Instant::now() + millis(rng.u64(..=longest_ms));
+                let fault = rng.choice([Fault::LoseRequest, Fault::LoseResponse, Fault::Throttle]).unwrap();
+                let affected = if rng.bool() { &replicas[..] } else { &replicas[leader..=leader] };
+                for (process, _) in affected {
+                    *process.outage.lock().unwrap() = (until, fault.clone());
+                }
+            }
+        }
+    }
+
+    within(60_000, background.join_all()).await;
+    within(1_000_000, wait_for_all_results(&admin)).await;
+    // A leader may still be in an outage, with a result that it has not reported yet.
+    sleep(40_000).await;
+    admin.jobs().await.unwrap()
+}
+
+async fn wait_for_all_results(admin: &ScheduleAdmin) {
+    while admin.jobs().await.unwrap().iter().any(|job| job.past.is_empty()) {
+        sleep(20_000).await;
+    }
+}
+
+fn assert_result_agrees(job: RandomJob, entry: &Entry, state: RunState) {
+    if state == RunState::Succeeded {
+        assert!(entry.has_finished, "an unfinished run counts as a success");
+    }
+    if job.delivery == Delivery::AtMostOnce {
+        assert_in_range("the attempts of an at-most-once run", entry.attempts, ..=1);
+    }
+    if entry.is_cancelled {
+        return;
+    }
+
+    if job.delivery == Delivery::AtLeastOnce {
+        assert_eq!(state, RunState::Succeeded, "an at-least-once run is lost");
+    } else if !entry.has_finished {
+        assert!(!entry.alerted_by.is_empty(), "no alert about an unfinished run has arrived");
+        if let Some(process) = entry.stopped_in_deploy_of {
+            assert!(entry.alerted_by.contains(&process), "the process has exited before its alert");
+        }
+    }
+}
+
+/// Returns the ledger's entries.
+async fn check_seed(seed: u64) -> Vec<Entry> {
+    let mut rng = Rng::with_seed(seed);
+    let jobs: Vec<_> = (0..JOBS).map(|_| RandomJob::draw(&mut rng)).collect();
+    let ledger = Ledger(Arc::new(Mutex::new(vec![Entry::default(); JOBS])));
+
+    let statuses = run_through_events(&mut rng, &jobs, &ledger).await;
+
+    let entries = ledger.0.lock().unwrap().clone();
+    assert_eq!(statuses.len(), JOBS);
+    for ((job, entry), status) in jobs.iter().zip(&entries).zip(statuses) {
+        let _case = case!(seed, job, entry, status);
+        assert_result_agrees(*job, entry, status.past[0].state);
+    }
+    entries
+}
+
+fn check_seeds(seeds: std::ops::Range<u64>) {
+    let entries: Vec<Entry> = seeds.flat_map(|seed| simulated(seed, check_seed)).collect();
+
+    let count = |what: &str, is_counted: fn(&Entry) -> bool| {
+        let number = entries.iter().filter(|entry| is_counted(entry)).count();
+        println!("{number} of {} runs {what}", entries.len());
+        assert_ne!(number, 0, "no run {what}");
+    };
+    count("were repeated", |entry| entry.attempts > 1);
+    count("were reported", |entry| !entry.alerted_by.is_empty());
+    count("stopped in a deploy", |entry| entry.stopped_in_deploy_of.is_some());
+}
+
+#[test]
+fn results_and_alerts_of_random_jobs_agree_with_their_work() {
+    check_seeds(0..4);
+}
+
+#[test]
+#[ignore = "a sweep: `just deep` runs it"]
+fn results_and_alerts_of_many_random_jobs_agree_with_their_work() {
+    check_seeds(4..100);
+}
