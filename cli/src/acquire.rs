@@ -1,5 +1,6 @@
 //! Waits for a lock with a time limit. Even the shortest wait acquires a lock that a single attempt would acquire.
 
+use std::error::Error as _;
 use std::time::Duration;
 
 use dynamo_elector::{Acquire, Error, ErrorKind, Lock, LockClient};
@@ -20,7 +21,11 @@ pub(crate) async fn wait_up_to(
 
     match acquire().wait_up_to(wait).await {
         Err(error) if is_shorter_than_attempt && had_no_answer(error.kind()) => {
-            acquire().wait_up_to(Duration::ZERO).await
+            match acquire().wait_up_to(Duration::ZERO).await {
+                // An error without a source says only that the time ran out, whereas the first error may name the cause.
+                Err(second) if had_no_answer(second.kind()) && second.source().is_none() => Err(error),
+                result => result,
+            }
         }
         result => result,
     }

@@ -123,6 +123,8 @@ pub(crate) struct Predecessor {
     pub(crate) release: Option<(StoredRelease, Moment)>,
     /// This process claims nothing before this moment. See [`CrashFileMark::claims_from`].
     pub(crate) claims_from: Moment,
+    /// Why this process may be unable to leave a release in turn.
+    pub(crate) write_error: Option<io::Error>,
 }
 
 impl CrashFile {
@@ -173,8 +175,8 @@ impl CrashFile {
         let others_read_within = all_poll_within(timing.poll(), timing.heartbeat());
         let releases_at = mark.take_over(previous_mark, release.is_some(), others_read_within, now);
 
-        self.write_mark(&mark);
-        Some(Predecessor { release: release.zip(releases_at), claims_from: mark.claims_from })
+        let write_error = self.write_mark(&mark).err();
+        Some(Predecessor { release: release.zip(releases_at), claims_from: mark.claims_from, write_error })
     }
 
     /// Returns whether this process owns the file, and so may store releases in it.
@@ -185,7 +187,8 @@ impl CrashFile {
         if !self.is_owned.load(Ordering::Acquire)
             && let Some(mark) = self.lock()
         {
-            self.write_mark(&mark);
+            // The next call tries again.
+            _ = self.write_mark(&mark);
         }
         self.is_owned.load(Ordering::Acquire)
     }
@@ -208,7 +211,7 @@ impl CrashFile {
         })
     }
 
-    fn write_mark(&self, mark: &CrashFileMark) {
+    fn write_mark(&self, mark: &CrashFileMark) -> io::Result<()> {
         let CrashFileMark { file, process, settle, last_crash, claims_from } = mark;
         let last_crash = last_crash.map_or_else(|| "-".to_owned(), |at| at.nanos().to_string());
         let line =
@@ -218,6 +221,10 @@ impl CrashFile {
         // process.
         let written = self.file().set_len(0).and_then(|()| write_at(self.file(), line.as_bytes(), SLOTS_SIZE));
         self.is_owned.store(written.is_ok(), Ordering::Release);
+        written?;
+
+        // The slots get their memory now, so that a file system that fills up later can't refuse a release.
+        self.release.reserve_slots()
     }
 
     fn read_mark_line(&self) -> io::Result<String> {

@@ -53,6 +53,11 @@ impl ReleaseFile {
         })
     }
 
+    /// Fills both slots with zeros. Call it only while the file has no release.
+    pub(super) fn reserve_slots(&self) -> io::Result<()> {
+        write_at(&self.file, &vec![0; 2 * SLOT], 0)
+    }
+
     /// Replaces the stored release by `write`, which must accept the version of the write that is about to be sent.
     ///
     /// An error is ignored. The file then keeps an earlier release, which at worst accepts too few versions and is

@@ -61,6 +61,10 @@ impl LockClient {
                         recovery.locked(releases_at, self.timing().lease(), clock.now());
                         release = own_release;
                         claims_from = left_behind.claims_from;
+                        if let Some(error) = left_behind.write_error {
+                            let why = crash_file_write_advice(&error);
+                            self.context().telemetry.send(Event::Advice { name: name.into(), why });
+                        }
                     }
                     None => recovery.locked_out(clock.now()),
                 },
@@ -110,5 +114,15 @@ impl LockClient {
 
         let mut tries = self.tries(self.timing().operation_timeout());
         tries.send(|| self.keeper.call(send)).await
+    }
+}
+
+fn crash_file_write_advice(error: &std::io::Error) -> &'static str {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+
+    if matches!(error.kind(), StorageFull | QuotaExceeded) {
+        "the file system of the crash file is full, so a failover after a crash may take the whole lease: free some space"
+    } else {
+        "the crash file can't be written, so a failover after a crash may take the whole lease"
     }
 }
