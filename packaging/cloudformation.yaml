@@ -271,6 +271,7 @@ Resources:
                   - !Sub "${LockKeys}#fence"
                   - !Sub "${LockKeys}/?#fence"
                   - !Sub "${LockKeys}/??#fence"
+                  - !Sub "${LockKeys}#once"
                   - !Sub "${LockKeys}#self-test"
                   - !Sub "${LockKeys}#self-test#fence"
               "Null": { "dynamodb:LeadingKeys": "false" }

@@ -217,7 +217,8 @@ pub(super) fn retired_attributes(seen: &LockRecord) -> Vec<String> {
     // A lock and an election of the same name share the record. Retiring the election keeps the lock's attributes.
     let is_election = seen.candidate_name().is_some();
     for name in seen.attributes().keys() {
-        let belongs_to_lock = name == attribute::LOCK_DATA || name == attribute::ONCE_KEYS;
+        let belongs_to_lock =
+            [attribute::LOCK_DATA, attribute::ONCE_KEYS, attribute::ONCE_ARCHIVE].contains(&name.as_str());
         if is_election && belongs_to_lock {
             continue;
         }

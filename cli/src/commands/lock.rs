@@ -4,6 +4,7 @@
 //! `etcdctl lock`, the command dies if this program is killed.
 
 mod once;
+pub(crate) mod once_archive;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use clap::Args;
 use dynamo_elector::{ErrorKind, Lock, LockClient, LockRecord};
 
 use crate::connect::StoreOptions;
-use crate::output::{InvalidInput, escape, format_duration, ms_since, shell_quote};
+use crate::output::{escape, format_duration, ms_since, shell_quote};
 use crate::supervisor::{
     AncestorLeases, CommandOutcome, InterruptibleLease, LeftoverPolicy, StopOptions, StopSignals, Supervisor,
     exit_of_lock,
@@ -46,7 +47,7 @@ pub(crate) struct LockOptions {
     #[arg(long, value_name = "NUMBER", value_parser = input::slots)]
     slots: Option<u8>,
     /// Runs the command unless it has succeeded for this key, such as a version or a date. The lock remembers the last
-    /// 100 keys.
+    /// 10,100 keys.
     #[arg(long, value_name = "KEY", conflicts_with = "slots", value_parser = once::parse_key)]
     once: Option<String>,
     /// The exit status if the lock does not become free in time.
@@ -70,18 +71,9 @@ impl LockOptions {
         }
     }
 
-    /// Whether the command has already succeeded for the key of `--once`. Logs that, if so.
-    fn has_succeeded_before(
-        &self,
-        read_keys: impl FnOnce() -> Result<CompletedKeys, InvalidInput>,
-    ) -> anyhow::Result<bool> {
-        let Some(key) = &self.once else { return Ok(false) };
-
-        let has_succeeded = read_keys()?.contains(key);
-        if has_succeeded {
-            tracing::info!(name = self.key.as_str(), "the command has already succeeded for {}", escape(key));
-        }
-        Ok(has_succeeded)
+    /// Logs that the command is skipped, because it has succeeded for this key of `--once`.
+    fn log_skip(&self, key: &str) {
+        tracing::info!(name = self.key.as_str(), "the command has already succeeded for {}", escape(key));
     }
 }
 
@@ -102,7 +94,7 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     let name = options.key.as_str();
     let keys = input::slot_keys(name, options.slots);
     let supervisor = Supervisor::new(options.command.clone(), &options.stop, name, locks.owner(), &stop)
-        .with_leftovers(LeftoverPolicy::Await(options.stop.stop_timeout));
+        .with_leftovers(LeftoverPolicy::MustFinish(options.stop.stop_timeout));
     supervisor.check()?;
 
     let acquired = tokio::select! { biased;
@@ -118,11 +110,20 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     };
 
     // Check the key of `--once` again, because another process may have run the command during the wait.
-    let has_succeeded = options.has_succeeded_before(|| CompletedKeys::of_lock(&lock));
-    let must_run = matches!(has_succeeded, Ok(false));
-    if !must_run {
-        _ = lock.release().await;
-        return has_succeeded.map(|_| 0);
+    if let Some(key) = &options.once {
+        let early_exit = match stop.unless_received(once::has_succeeded(&locks, &lock, key)).await {
+            Ok(Ok(false)) => None,
+            Ok(Ok(true)) => {
+                options.log_skip(key);
+                Some(Ok(0))
+            }
+            Ok(Err(error)) => Some(Err(error)),
+            Err(signal) => Some(Ok(exit::of_signal(signal))),
+        };
+        if let Some(result) = early_exit {
+            _ = lock.release().await;
+            return result;
+        }
     }
 
     let held_key = lock.key().partition();
@@ -131,8 +132,22 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
         .with_ancestor_lease(held_key, locks.owner())
         .with_variables(slot.map(|slot| ("ELECTION_SLOT", slot.to_string())));
 
+    run_command(store, &locks, &options, &supervisor, &stop, lock).await
+}
+
+/// Runs the command, releases the lock, and returns this program's exit code.
+async fn run_command(
+    store: &StoreOptions,
+    locks: &LockClient,
+    options: &LockOptions,
+    supervisor: &Supervisor,
+    stop: &StopSignals,
+    lock: Lock,
+) -> anyhow::Result<u8> {
+    let hangup = stop.watch_for_hangup()?;
     let signals = stop.clone();
     let result = supervisor.run(&InterruptibleLease::new(&lock, async move { _ = signals.received().await })).await;
+    let has_hung_up = hangup.has_hung_up();
     // Read the state of the lock before `--settle`, because a loss during that wait has not interrupted the command.
     let mut end = supervisor.term_end(&lock, result.map_err(|error| format!("{error:#}")));
     supervisor.settle(&lock).await;
@@ -145,12 +160,13 @@ pub(crate) async fn run(store: &StoreOptions, options: LockOptions) -> anyhow::R
     if let Some(key) = &options.once
         && end.outcome == Ok(CommandOutcome::Exited(0))
     {
-        if stop.has_left_key_to_command() {
-            // Many programs exit with 0 after Ctrl-C. If the key were stored, their work would never be finished.
-            tracing::error!("the command was interrupted at the terminal, so it will run again for {}", escape(key));
+        if has_hung_up || stop.has_left_key_to_command() {
+            // Many programs exit with 0 after Ctrl-C or SIGHUP. If the key were stored, their work would never be finished.
+            let how = if has_hung_up { "by a hangup" } else { "at the terminal" };
+            tracing::error!("the command was interrupted {how}, so it will run again for {}", escape(key));
             _ = lock.release().await;
         } else {
-            once::store_key_and_release(store, lock, key).await?;
+            once::store_key_and_release(store, locks, lock, key).await?;
         }
     } else {
         _ = lock.release().await;
@@ -169,10 +185,11 @@ async fn acquire(locks: &LockClient, options: &LockOptions, keys: &[String]) -> 
 
     // Check the key of `--once` before waiting, so that a process whose key is done does not wait while another one
     // runs a later migration. A failed read is ignored, because the key is checked again under the lock.
-    if options.once.is_some()
+    if let Some(key) = &options.once
         && let Some(record) = try_read(locks, name).await
-        && options.has_succeeded_before(|| CompletedKeys::of_record(&record))?
+        && CompletedKeys::of_record(&record)?.contains(locks, name, key).await.unwrap_or(false)
     {
+        options.log_skip(key);
         return Ok(AcquireOutcome::Exit(0));
     }
 

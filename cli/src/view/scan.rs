@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::groups::records::{group_of_map, group_of_slot, with_partition};
 use super::liveness::{Liveness, RecordRead};
 use super::record::{RecordView, name, without_default_sort};
+use crate::commands::lock::once_archive::is_archive;
 use crate::connect::StoreOptions;
 use crate::connect::scan_meter::consumed;
 
@@ -184,10 +185,12 @@ impl Scanner {
     }
 }
 
-/// Whether the record belongs to a schedule, a shard group or a self-test, and so is no election or lock of a user.
+/// Whether the record belongs to a schedule, a shard group, a self-test or `lock --once`, and so is no election or
+/// lock of a user.
 fn is_internal(record: &LockRecord) -> bool {
     let is_of_schedule = record.is_released() && record.is_of_schedule();
-    is_of_schedule || record.is_of_shards() || record.key().partition().ends_with(SELF_TEST_SUFFIX)
+    let is_of_self_test = record.key().partition().ends_with(SELF_TEST_SUFFIX);
+    is_of_schedule || record.is_of_shards() || is_of_self_test || is_archive(record)
 }
 
 /// If `record` is the list of an election's scheduled jobs, returns the key of that election.

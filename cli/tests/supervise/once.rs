@@ -1,5 +1,7 @@
 //! `lock --once`: a command that succeeds once for each key.
 
+use std::process::{Command, Stdio};
+
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, exit, wait_until};
@@ -83,7 +85,7 @@ fn command_that_succeeds_after_its_terminal_has_closed_does_not_run_again() {
 }
 
 #[test]
-fn command_that_succeeds_after_a_sighup_does_not_run_again() {
+fn command_that_exits_with_zero_after_a_sighup_runs_again() {
     let place = Place::new();
     let lock =
         with_script(&place, "lock migrate --once v1", "trap 'exit 0' HUP; echo >> runs; while :; do sleep 0.05; done");
@@ -94,7 +96,28 @@ fn command_that_succeeds_after_a_sighup_does_not_run_again() {
     assert_eq!(lock.code(), 0);
 
     assert_eq!(start_once(&place, "v1", "echo >> runs").code(), 0);
-    assert_eq!(place.lines("runs").len(), 1);
+    assert_eq!(place.lines("runs").len(), 2);
+}
+
+/// The shell ignores SIGHUP and stays alive, so no process gets that signal. The command only sees its input end.
+#[test]
+fn command_that_exits_with_zero_when_its_terminal_closes_runs_again() {
+    let place = Place::new();
+    place.write("job", "echo >> runs; cat; true");
+    let lock = place.command("lock migrate --once v1 -- sh job");
+    place.write("start", r#"trap '' HUP; env --default-signal=HUP "$@" 2> output; echo $? > status"#);
+    // `script` holds the terminal, which no process of another test can then inherit.
+    let mut terminal = Command::new("script");
+    let words: Vec<_> = lock.get_args().map(|word| word.to_str().unwrap()).collect();
+    terminal.args(["-qfc", &format!(r#"exec sh start "$PROGRAM" {}"#, words.join(" ")), "/dev/null"]);
+    terminal.env("PROGRAM", lock.get_program()).current_dir(place.path()).stdin(Stdio::piped()).stdout(Stdio::null());
+    let terminal = Running::start(terminal);
+    place.wait_for_line("runs", "");
+
+    drop(terminal);
+
+    assert_eq!(place.wait_for_line("status", ""), "0");
+    assert_eq!(place.run("lock migrate --once v1 -- echo again").stdout, "again\n");
 }
 
 #[test]

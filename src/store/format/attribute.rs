@@ -43,6 +43,8 @@ pub(crate) const REMOVED_AT: &str = "removedAtRevision";
 pub(crate) const LOCK_DATA: &str = "dataOfLock";
 /// The command line's copy of the keys of `lock --once`.
 pub(crate) const ONCE_KEYS: &str = "onceKeys";
+/// The id that ties a lock to the record with its older keys of `lock --once`.
+pub(crate) const ONCE_ARCHIVE: &str = "onceArchive";
 
 /// Reserved names: neither a key nor an additional attribute may use them.
 pub(crate) const ALL: [&str; 20] = [

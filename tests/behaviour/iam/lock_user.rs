@@ -51,8 +51,10 @@ pub(super) async fn uses_fence_records() -> Faults {
     }
     locks.acquire(KEYS[0]).try_run(async |_| Ok(())).await.unwrap().unwrap();
 
-    // `doctor --self-test` writes to a key of its own.
+    // `doctor --self-test` and `lock --once` each read and write a key of their own.
     let lock = locks.acquire("reports/daily#self-test").try_now().await.unwrap().unwrap();
     lock.release().await.unwrap();
+    let without_fence = plain(&engine, &faults).build().await.unwrap();
+    without_fence.acquire("reports/daily#once").await.unwrap().release().await.unwrap();
     faults
 }

@@ -11,6 +11,7 @@ use dynamo_elector::{Error, ErrorKind};
 
 use super::findings::Findings;
 use super::roles::{ProbeResult, ProbeResults};
+use crate::commands::lock::once_archive;
 use crate::commands::table::policy::{IamAction, IamGrant, IamRole};
 use crate::connect::{Backend, StoreOptions};
 use crate::output::shell_quote;
@@ -249,6 +250,7 @@ fn consequence_of_denial(role: IamRole, grant: &IamGrant) -> &'static str {
         (_, IamAction::DeleteItem, _) => "A lock can't be deleted on release.",
         (_, _, suffix) if suffix.contains(SELF_TEST_SUFFIX) => "The self-test needs this scratch key.",
         (_, _, "#terms") => "Elections go on, without a history of their terms.",
+        (_, _, once_archive::SUFFIX) => "`lock --once` remembers only its last 100 keys.",
         (IamRole::Candidate, ..) => "A process with this role can't lead.",
         (IamRole::Scheduler, ..) => "A process with this role can't run jobs.",
         (IamRole::ShardMember, ..) => "A process with this role can't run shards.",

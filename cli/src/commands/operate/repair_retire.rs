@@ -4,6 +4,7 @@ use clap::Args;
 use dynamo_elector::{ErrorKind, LockClient};
 
 use super::confirm::is_confirmed;
+use crate::commands::lock::once_archive;
 use crate::connect::StoreOptions;
 use crate::exit;
 use crate::input::Name;
@@ -131,6 +132,12 @@ impl OperatorContext<'_> {
         self.ensure_unchanged(name, &before).await?;
 
         let after = self.locks.retire(name).await?;
+        if before.is_lock
+            && let Err(error) = once_archive::empty(&self.locks, name).await
+        {
+            self.output
+                .note(&format!("The older keys of --once no longer count, but their record is not emptied: {error}"));
+        }
         self.report_change(&before, RecordView::new(&after, self.store), None).await
     }
 
