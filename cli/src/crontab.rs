@@ -30,4 +30,4 @@ mod time_zones;
 
 pub(crate) use content::{Crontab, CrontabEntry, Diagnostic};
 pub(crate) use file::{CrontabFile, LoadMode};
-pub(crate) use options::BackgroundPolicy;
+pub(crate) use options::{BackgroundPolicy, JobOptions};

@@ -18,7 +18,8 @@ pub(crate) const TOO_MANY_RESTARTS: u8 = 122;
 pub(crate) const LOST: u8 = 123;
 /// The lock did not become free in time.
 pub(crate) const NOT_ACQUIRED: u8 = 124;
-/// This program itself has failed, for example because of a wrong setting or missing permissions.
+/// This program itself has failed, for example because of a wrong setting or missing permissions. Or it has terminated
+/// unfinished background work of a command that runs only once.
 pub(crate) const FAILED: u8 = 125;
 /// The command exists but can't be executed.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
@@ -38,7 +39,7 @@ pub(crate) fn describe(code: u8) -> String {
     let signal = code.checked_sub(SIGNAL).and_then(|number| Signal::try_from(i32::from(number)).ok());
     match signal {
         // A job's record keeps 60 characters of its last failure, so this text must not grow beyond that.
-        Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps lack of memory or CPU time)"),
+        Some(Signal::SIGKILL) => format!("exit code {code} (SIGKILL, perhaps lack of memory)"),
         Some(signal) => format!("exit code {code} ({signal})"),
         None => format!("exit code {code}"),
     }

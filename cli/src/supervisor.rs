@@ -11,6 +11,7 @@
 //! | Does the command of a new release work? | [`readiness_gate`] |
 //! | How is the output of concurrent commands merged? | [`labeled_output`] |
 //! | Which processes are started ahead of a burst of jobs? | [`spare`] |
+//! | What happens if the machine lacks the resources for a start? | [`start_queue`] |
 //! | Which signals stop this program? | [`signals`] |
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only the guard for Linux uses some of it"))]
@@ -30,6 +31,7 @@ mod process;
 mod readiness_gate;
 mod signals;
 mod spare;
+mod start_queue;
 mod user;
 mod waiting;
 
@@ -38,7 +40,7 @@ pub(crate) use clock::boot_time;
 pub(crate) use command_line::{CannotRun, Shell, is_program};
 pub(crate) use decide::{
     AfterTerm, CommandOutcome, LeftoverPolicy, OnSuccess, PrespawnPlanner, PrespawnStep, Restart, RestartLimit,
-    RestartPolicy, RunningCommand, TermEnd, exit_of_lock,
+    RestartPolicy, RunningCommand, TermEnd, delay_after_guard_kill, exit_of_lock,
 };
 pub(crate) use driver::{BackgroundProcesses, LiveCommands, Supervisor};
 pub(crate) use files::LeaderFiles;
@@ -48,8 +50,8 @@ pub(crate) use labeled_output::{OutputLabel, OutputTail};
 pub(crate) use lease::{InterruptibleLease, Lease, either};
 pub(crate) use options::StopOptions;
 pub(crate) use process::{
-    GuardKind, GuardOptions, ReleaseOnCrash, check_right_to_kill, check_system, raise_file_limit, reap_orphans,
-    run_helper_process, unkillable_processes,
+    GuardKind, GuardOptions, ReleaseOnCrash, TemporaryStartError, check_right_to_kill, check_system, raise_file_limit,
+    reap_orphans, run_helper_process, unkillable_processes,
 };
 pub(crate) use readiness_gate::ReadinessGate;
 pub(crate) use signals::{StopSignals, die_if_interrupted, hold_signals, release_signals};

@@ -201,8 +201,8 @@ impl ShardCommandRunner {
         {
             match outcome {
                 Ok(CommandOutcome::Exited(0)) => return Ok(()),
-                Ok(CommandOutcome::Exited(code)) => bail!("the command has ended with {}", crate::exit::describe(code)),
                 Ok(CommandOutcome::Stopped(_)) => bail!("the command was stopped, because --check has failed"),
+                Ok(outcome) => bail!("the command has ended with {}", outcome.describe()),
                 Err(error) => bail!("{error:#}"),
             }
         }

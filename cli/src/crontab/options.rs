@@ -18,7 +18,7 @@ const MAX_OVERLAP: usize = 100;
 pub(crate) struct JobOptions {
     /// Whether an interrupted run is repeated: at-most-once or at-least-once.
     #[arg(long, value_name = "CHOICE", default_value = "at-most-once", value_parser = delivery)]
-    pub(super) delivery: Delivery,
+    pub(crate) delivery: Delivery,
     /// If a job is due while it still runs: skip, queue, cancel, allow or allow:NUMBER.
     #[arg(long, value_name = "CHOICE", default_value = "skip", value_parser = overlap)]
     pub(super) overlap: Overlap,

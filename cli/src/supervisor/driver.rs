@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use signal_hook::consts::SIGTERM;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -20,16 +21,17 @@ use super::ancestor_leases::AncestorLeases;
 use super::clock::boot_time;
 use super::command_line::{CommandKind, CommandLine, find_program};
 use super::decide::{
-    CommandAction, CommandEvent, CommandExecution, CommandOutcome, LeaseSnapshot, LeftoverPolicy, RunningCommand,
-    StopPolicy, TermEnd,
+    CommandAction, CommandEvent, CommandExecution, CommandOutcome, LeaseSnapshot, Leftover, LeftoverPolicy,
+    RunningCommand, StopPolicy, TermEnd,
 };
 use super::files::FileOptions;
 use super::labeled_output::{OutputLabel, OutputTail, pipes, print_lines};
 use super::lease::{Lease, either};
 use super::options::StopOptions;
-use super::process::{ProcessTree, ReleaseOnCrash, check_right_to_kill, check_system};
+use super::process::{ProcessTree, ReleaseOnCrash, TemporaryStartError, check_right_to_kill, check_system};
 use super::signals::StopSignals;
 use super::spare::SpareProcesses;
+use super::start_queue::{HOOK_STARTS, JOB_STARTS};
 use super::user::User;
 use crate::connect::KILL_MARGIN;
 
@@ -40,6 +42,8 @@ static START_PERMITS: Semaphore = Semaphore::const_new(8);
 /// A deadline that is never reached, for the guard of a spare. Every guard needs a deadline, but a spare does no work
 /// and exits with this program.
 const SPARE_DEADLINE: Duration = Duration::from_secs(u32::MAX as u64);
+/// How long after a job's guard this program may receive a stop signal that is sent to all processes of the service.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
 type StartFuture<'a> = BoxFuture<'a, anyhow::Result<ProcessTree>>;
 
@@ -59,6 +63,8 @@ pub(crate) struct Supervisor {
     pub(crate) running: watch::Sender<Option<RunningCommand>>,
     /// Whether the latest health check of the running command has passed.
     pub(super) passes_check: watch::Sender<bool>,
+    /// Cancelled when the command's first process has started.
+    started: CancellationToken,
     stop: StopSignals,
     /// Shared with the supervisors that are derived from this supervisor, such as those of hooks and jobs.
     pub(crate) live_commands: LiveCommands,
@@ -142,6 +148,7 @@ impl Supervisor {
             settle: options.settle,
             running: watch::Sender::new(None),
             passes_check: watch::Sender::new(false),
+            started: CancellationToken::new(),
             stop: stop.clone(),
             live_commands: LiveCommands::default(),
         };
@@ -299,7 +306,7 @@ impl Supervisor {
 
         match guard.run(lease).await {
             Ok(CommandOutcome::Stopped(_)) => {}
-            Ok(CommandOutcome::Exited(_)) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
+            Ok(_) => tracing::warn!("the guard of --leader-file and --token-file was killed"),
             // The error does not matter, because a term that has ended needs no guard.
             Err(_) if !lease.is_valid() => {}
             Err(error) => tracing::warn!("if this process is killed, --leader-file and --token-file stay: {error:#}"),
@@ -307,6 +314,9 @@ impl Supervisor {
     }
 
     /// Runs the command once, and returns when all of its processes have exited.
+    ///
+    /// A job or a hook that can't start for lack of resources waits for them until its lease ends. Other commands fail,
+    /// so that another machine can take their lease.
     ///
     /// Dropping the future kills the processes.
     pub(crate) async fn run(&self, lease: &impl Lease) -> anyhow::Result<CommandOutcome> {
@@ -320,6 +330,25 @@ impl Supervisor {
         spare: Option<SpareProcesses>,
         lease: &impl Lease,
     ) -> anyhow::Result<CommandOutcome> {
+        let error = match self.try_run(spare, lease).await {
+            Err(error) if error.is::<TemporaryStartError>() => error,
+            result => return result,
+        };
+        let queue = match self.command.kind {
+            CommandKind::Job => &JOB_STARTS,
+            CommandKind::Hook => &HOOK_STARTS,
+            CommandKind::Main | CommandKind::Shard | CommandKind::FileGuard => return Err(error),
+        };
+        if lease.is_valid() {
+            tracing::warn!("{} waits, and will try again: {error}", self.name());
+        }
+
+        let give_up = either(lease.ended(), self.stop.second_signal());
+        let run = |started| async move { Self { started, ..self.clone() }.try_run(None, lease).await };
+        Box::pin(queue.retry(error, give_up, run)).await
+    }
+
+    async fn try_run(&self, spare: Option<SpareProcesses>, lease: &impl Lease) -> anyhow::Result<CommandOutcome> {
         let mut command = self.command.clone();
         if let Some(token) = lease.fencing_token() {
             command.variables.push(("ELECTION_FENCING_TOKEN".into(), token.to_string().into()));
@@ -337,10 +366,12 @@ impl Supervisor {
 
         let needs_permit = matches!(command.kind, CommandKind::Job | CommandKind::Shard);
         let permit = if needs_permit { START_PERMITS.acquire().await.ok() } else { None };
-        let (output, pipes) = self.label.as_ref().map(|_| pipes()).transpose()?.unzip();
+        let pipes = self.label.as_ref().map(|_| pipes()).transpose();
+        let (output, pipes) = pipes.map_err(TemporaryStartError::recognise)?.unzip();
         let start = async {
             let _permit = permit;
-            let mut tree = ProcessTree::start(&command, pipes, self.release_on_crash.as_ref(), deadline).await?;
+            let started = ProcessTree::start(&command, pipes, self.release_on_crash.as_ref(), deadline).await;
+            let mut tree = started.map_err(TemporaryStartError::recognise)?;
             tree.keep_until_dead(self.live_commands.0.token());
             anyhow::Ok(tree)
         };
@@ -381,19 +412,23 @@ impl Supervisor {
         let mut force_kill = pin!(either(self.stop.second_signal(), kill.cancelled()).fuse());
         let mut execution = CommandExecution::new(self.policy, self.leftovers);
         let publisher = RunningPublisher(&self.running);
+        let mut signal_awaited_until = None;
 
         loop {
             let now = boot_time();
             let event = tokio::select! { biased;
                 () = &mut lease_ended => CommandEvent::MustStop,
                 () = &mut force_kill => CommandEvent::ForceKill,
-                event = tree.next() => event?,
+                event = self.next_event(&mut tree, &mut signal_awaited_until) => event?,
                 signal = self.stop.key_to_forward() => CommandEvent::KeyToForward(signal),
                 Some(signal) = forwarded.next() => CommandEvent::Signal(signal),
                 () = tokio::time::sleep(execution.wake_at(now).saturating_sub(now)) => CommandEvent::Timer,
             };
             if self.command.kind == CommandKind::Main {
                 self.stop.on_command_event(event);
+            }
+            if matches!(event, CommandEvent::Started { .. }) {
+                self.started.cancel();
             }
             if event == CommandEvent::ForceKill && self.has_second_signal() {
                 log_second_signal();
@@ -410,6 +445,8 @@ impl Supervisor {
                     CommandAction::ForwardKey(signal) => tree.forward_key(signal).await,
                     CommandAction::Kill => tree.kill().await,
                     CommandAction::TerminateLeftovers => self.terminate_leftovers(&mut tree).await,
+                    CommandAction::TerminateIdle => self.terminate_idle(&tree).await,
+                    CommandAction::TerminateUnfinished => self.terminate_unfinished(&mut tree, &mut execution).await,
                     CommandAction::KillLeftovers => self.kill_leftovers(&mut tree).await,
                     CommandAction::TakeTerminal => tree.take_terminal(),
                     CommandAction::KillGuard => tree.kill_guard(),
@@ -428,19 +465,71 @@ impl Supervisor {
         }
     }
 
+    /// Waits for the next event of `tree`. A stop signal to the guard counts only if this program receives one too, so
+    /// later events are held back until that is known, at most until `signal_awaited_until`.
+    ///
+    /// Cancel safe.
+    async fn next_event(
+        &self,
+        tree: &mut ProcessTree,
+        signal_awaited_until: &mut Option<Instant>,
+    ) -> anyhow::Result<CommandEvent> {
+        loop {
+            if let Some(until) = *signal_awaited_until {
+                let is_stopping = timeout_at(until, self.stop.received()).await.is_ok();
+                *signal_awaited_until = None;
+                if is_stopping {
+                    return Ok(CommandEvent::SignalledDirectly);
+                }
+            }
+
+            match tree.next().await? {
+                CommandEvent::SignalledDirectly => *signal_awaited_until = Some(Instant::now() + SIGNAL_SPREAD),
+                event => return Ok(event),
+            }
+        }
+    }
+
     async fn terminate_leftovers(&self, tree: &mut ProcessTree) {
-        let processes = tree.describe_processes().await;
+        let leftovers = tree.leftovers().await;
         tree.signal_leftovers(SIGTERM).await;
-        self.log_unfinished_leftovers(&processes);
+        self.log_killed_leftovers(&leftovers);
+    }
+
+    async fn terminate_idle(&self, tree: &ProcessTree) {
+        let (idle, _) = Leftover::split_idle(&tree.leftovers().await);
+        for leftover in &idle {
+            ProcessTree::terminate(leftover);
+        }
+        if !idle.is_empty() {
+            self.log_killed_leftovers(&idle);
+        }
+    }
+
+    async fn terminate_unfinished(&self, tree: &mut ProcessTree, execution: &mut CommandExecution) {
+        let (_, working) = Leftover::split_idle(&tree.leftovers().await);
+        tree.signal_leftovers(SIGTERM).await;
+        if working.is_empty() {
+            return;
+        }
+
+        execution.mark_unfinished();
+        tracing::error!(
+            "{} has not succeeded: it exited with 0, but its background processes were killed because they were still \
+             running after --stop-timeout: {}. In the command, `wait` for them, or stop them",
+            self.name(),
+            Leftover::describe(&working)
+        );
     }
 
     async fn kill_leftovers(&self, tree: &mut ProcessTree) {
-        let processes = tree.describe_processes().await;
+        let leftovers = tree.leftovers().await;
         tree.kill().await;
-        self.log_unfinished_leftovers(&processes);
+        self.log_killed_leftovers(&leftovers);
     }
 
-    fn log_unfinished_leftovers(&self, processes: &str) {
+    fn log_killed_leftovers(&self, leftovers: &[Leftover]) {
+        let processes = Leftover::describe(leftovers);
         // Logged as an error so that it appears with `-q`, because the exit status does not show that work may be lost.
         tracing::error!(
             "{} has ended, and its background processes were killed because they did not finish in time: {processes}. \

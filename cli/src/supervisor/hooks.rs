@@ -84,7 +84,7 @@ impl Hook {
         // background processes.
         if outcome.code() != 0 {
             ensure!(limit.now_or_never().is_none(), "{name} has not ended within {:?}", self.timeout);
-            bail!("{name} has ended with {}", crate::exit::describe(outcome.code()));
+            bail!("{name} has ended with {}", outcome.describe());
         }
         Ok(())
     }

@@ -15,6 +15,7 @@
 //! | How does a guard find the processes to kill? | [`guard_kind`], [`descendants`], [`group`] |
 //! | What must the system allow? | [`requirements`], [`right_to_kill`] |
 //! | How are the guard and the command executed? | [`helper_process`], [`shim`] |
+//! | Which failures to start may pass? | [`start_error`] |
 //! | How does the command get the terminal? | [`terminal`] |
 //! | What happens if the guard dies? | [`fallback_cleanup`] |
 //! | What happens if the supervisor dies? | [`release`] |
@@ -40,6 +41,7 @@ mod requirements;
 mod right_to_kill;
 mod send_signal;
 mod shim;
+mod start_error;
 mod terminal;
 mod tree;
 mod unkillable;
@@ -55,6 +57,8 @@ pub(crate) use requirements::check_system;
 #[cfg(target_os = "linux")]
 pub(crate) use right_to_kill::check_right_to_kill;
 pub(crate) use shim::raise_file_limit;
+pub(crate) use start_error::TemporaryStartError;
+pub(crate) use terminal::is_in_foreground;
 pub(crate) use tree::ProcessTree;
 pub(crate) use unkillable::unkillable_processes;
 

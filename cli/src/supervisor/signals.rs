@@ -21,6 +21,7 @@ use super::clock::boot_time;
 use super::decide::{
     CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SighupMeaning, SignalSender, StopRequests, SuspendAnswer,
 };
+use super::process::is_in_foreground;
 use crate::output::{copy_to_terminal, report_in_background};
 
 /// The signal mask with which this process was started.
@@ -64,6 +65,27 @@ pub(crate) fn hold_signals() {
 /// Unblocks all signals, for a subcommand that supervises nothing.
 pub(crate) fn release_signals() {
     _ = SigSet::all().thread_unblock();
+}
+
+/// Whether a stop signal has arrived since the last call. This is for a process that [holds](hold_signals) all signals.
+///
+/// The first call installs handlers, which later children would inherit as the default action.
+pub(super) fn take_pending_stop_signal() -> std::io::Result<bool> {
+    const SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
+    static HAS_ARRIVED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
+
+    let is_first_call = HAS_ARRIVED.get().is_none();
+    let has_arrived = HAS_ARRIVED.get_or_init(Arc::default);
+    if is_first_call {
+        for signal in SIGNALS {
+            signal_hook::flag::register(signal, Arc::clone(has_arrived))?;
+        }
+    }
+
+    // Safe Rust can't read the pending signals. But the kernel delivers them before the call that unblocks them returns.
+    set_of(&SIGNALS).thread_unblock()?;
+    set_of(&SIGNALS).thread_block()?;
+    Ok(has_arrived.swap(false, Ordering::SeqCst))
 }
 
 /// Sets the calling thread's signal mask to exactly these signals.
@@ -299,6 +321,8 @@ impl StopSignals {
             | CommandEvent::MustStop
             | CommandEvent::ForceKill
             | CommandEvent::Signal(_)
+            | CommandEvent::SignalledDirectly
+            | CommandEvent::KilledByGuard
             | CommandEvent::AllDead => {}
         }
     }
@@ -341,6 +365,17 @@ impl StopSignals {
         self.requests.borrow().has_left_key_to_command()
     }
 
+    /// Begins to watch for a hangup. Call it just before the command starts.
+    pub(crate) fn watch_for_hangup(&self) -> std::io::Result<HangupWatch> {
+        let mut watch = HangupWatch::default();
+        // Under `nohup`, neither the signal nor the end of the terminal concerns the command.
+        if self.forwarded.contains(&SIGHUP) {
+            signal_hook::flag::register(SIGHUP, Arc::clone(&watch.has_received_sighup))?;
+            watch.is_in_foreground = is_in_foreground();
+        }
+        Ok(watch)
+    }
+
     /// Awaits `work`. Returns the stop signal as an error if that signal arrives before the work is done.
     pub(crate) async fn unless_received<T>(&self, work: impl Future<Output = T>) -> Result<T, i32> {
         tokio::select! { biased;
@@ -359,6 +394,21 @@ impl StopSignals {
 
     pub(super) fn blocked_for_command(&self) -> Vec<i32> {
         self.blocked_for_command.clone()
+    }
+}
+
+/// Tells whether a hangup may have ended a command.
+#[derive(Debug, Default)]
+pub(crate) struct HangupWatch {
+    has_received_sighup: Arc<AtomicBool>,
+    is_in_foreground: bool,
+}
+
+impl HangupWatch {
+    /// A command in the foreground can notice the end of its terminal before this program receives SIGHUP. A background
+    /// job is hung up only through this program, so it may well succeed after a logout.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.has_received_sighup.load(Ordering::SeqCst) || self.is_in_foreground && is_terminal_closed()
     }
 }
 

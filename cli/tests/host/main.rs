@@ -23,6 +23,7 @@ mod recipes;
 mod release;
 mod reused_ids;
 mod shards;
+mod short_hosts;
 mod support;
 mod suspended;
 mod terminal;

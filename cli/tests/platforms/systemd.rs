@@ -145,3 +145,34 @@ fn unit_has_a_home_outlasts_errors_and_leaves_no_orphan() {
     site.wait_for_report("more work", |report| report.fencing_token > first_token);
     site.assert_no_overlap_or_denial();
 }
+
+/// A unit without `KillMode`, so that a stop sends SIGTERM to all its processes.
+const PLAIN_UNIT: &str = "[Service]\nExecStart=/usr/local/bin/dynamo-elector cron nightly-billing /crontab\n";
+
+/// Each job logs its attempts, and works until the file `/go` exists. The jobs differ in how SIGTERM ends them.
+const JOBS: [(&str, &str); 3] = [("succeeds", "trap 'exit 0' TERM"), ("fails", "trap 'exit 1' TERM"), ("dies", "true")];
+
+#[test]
+#[ignore = "needs .ci/platforms"]
+fn at_least_once_jobs_are_repeated_after_a_stop_with_the_default_kill_mode() {
+    let site = Site::new();
+    let machine = Machine::boot("one");
+    connect(&machine, &site);
+    let work = "echo $JOB_RUN_ID $JOB_ATTEMPT >> /$JOB_NAME; until test -e /go; do sleep 0.1; done";
+    let lines = JOBS.map(|(name, trap)| format!("#: name={name} delivery=at-least-once\n@every 5s {trap}; {work}\n"));
+    machine.write("/crontab", &lines.concat());
+    machine.write("/etc/systemd/system/plain.service", PLAIN_UNIT);
+    let attempts = |job: &str| machine.try_run(&format!("cat /{job}")).stdout;
+
+    machine.run("systemctl start plain");
+    assert_eq!(machine.run("systemctl show --value --property KillMode plain"), "control-group");
+    wait_until("the first runs", || JOBS.iter().all(|(job, _)| !attempts(job).is_empty()));
+    machine.run("systemctl stop plain; touch /go; systemctl start plain");
+
+    for (job, _) in JOBS {
+        wait_until("the next run", || attempts(job).lines().count() >= 2);
+        let attempts = attempts(job);
+        let (first_run, _) = attempts.split_once(' ').unwrap();
+        assert_contains(&attempts, &format!("{first_run} 1\n{first_run} 2\n"));
+    }
+}

@@ -74,7 +74,7 @@ fn signal_that_has_ended_a_command_is_named() {
     place.write("dies", "kill -KILL $$");
     place.write("crashes", "kill -ABRT $$");
     place.write("crontab", "* * * * * * * exec sh dies\n");
-    let killed = "exit code 137 (SIGKILL, perhaps lack of memory or CPU time)";
+    let killed = "exit code 137 (SIGKILL, perhaps lack of memory)";
 
     for (line, message) in [
         ("run a -- sh dies", killed),

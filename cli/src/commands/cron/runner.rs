@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dynamo_elector::schedule::{JobSet, Run, Schedule};
+use dynamo_elector::schedule::{Delivery, JobSet, Run, Schedule};
 use dynamo_elector::{EndReason, LeadershipView, WorkResult};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, pending};
@@ -15,10 +15,13 @@ use tokio::time::sleep;
 use super::background_limit::BackgroundRunLimiter;
 use super::failures::{CommandError, FailureReporter};
 use super::spares::{self, SpareSlot, SpareSlots};
-use crate::crontab::{BackgroundPolicy, Crontab};
+use crate::crontab::{BackgroundPolicy, Crontab, JobOptions};
 use crate::exit;
 use crate::output::{LogFormat, millis};
-use crate::supervisor::{BackgroundProcesses, CommandOutcome, Lease, OutputLabel, OutputTail, Supervisor, either};
+use crate::supervisor::{
+    BackgroundProcesses, CommandOutcome, Lease, OutputLabel, OutputTail, SpareProcesses, Supervisor,
+    TemporaryStartError, delay_after_guard_kill, either,
+};
 
 /// How often the lease's validity is checked during the drain. Polling is needed because the term's cancellation token
 /// has already fired by then, and can't signal that the lease is lost.
@@ -68,7 +71,7 @@ impl JobRunner {
                 let entry = &crontab.entries[index];
                 let stop = wait_for_stop(run.clone(), entry.options.timeout, runner.is_drain_over.subscribe());
                 let lease = RunLease { run, stop: stop.boxed().shared() };
-                Arc::clone(&runner).execute(entry.name.clone(), entry.options.background, Arc::clone(&slot), lease)
+                Arc::clone(&runner).execute(entry.name.clone(), entry.options, Arc::clone(&slot), lease)
             });
         }
 
@@ -101,14 +104,47 @@ impl JobRunner {
     async fn execute(
         self: Arc<Self>,
         job: String,
-        background_policy: BackgroundPolicy,
+        options: JobOptions,
         slot: Arc<SpareSlot>,
         lease: RunLease,
     ) -> WorkResult {
-        let (command, spare, _running) = slot.take();
+        let (command, mut spare, _running) = slot.take();
         let tail = OutputTail::default();
-        let mut command = self.with_run_details(command, &job, &lease.run, tail.clone());
+        let command = self.with_run_details(command, &job, &lease.run, tail.clone());
+        let attempt = Attempt { job, command, background_policy: options.background, lease, tail };
 
+        let mut guard_kills = 0;
+        let outcome = loop {
+            let outcome = match self.run_command(&attempt, spare.take()).await {
+                Ok(outcome) => outcome,
+                Err(error) => return attempt.result_of_error(error),
+            };
+            if outcome != CommandOutcome::KilledByGuard || options.delivery == Delivery::AtMostOnce {
+                break outcome;
+            }
+
+            let delay = delay_after_guard_kill(guard_kills);
+            guard_kills += 1;
+            let run_id = attempt.lease.run.id();
+            tracing::warn!(%run_id, "the command has ended with {}, and runs again in {delay:?}", outcome.describe());
+
+            // In a drain, the run is left to the next leader, whose machine may have more CPU time.
+            tokio::select! { biased;
+                () = attempt.lease.ended() => break CommandOutcome::Stopped(outcome.code()),
+                () = attempt.lease.run.leadership().cancelled() => break CommandOutcome::Stopped(outcome.code()),
+                () = sleep(delay) => {}
+            }
+        };
+        self.attempt_result(outcome, &attempt.lease, attempt.tail).await
+    }
+
+    /// Runs the command of an attempt once. Returns when the command has exited.
+    async fn run_command(
+        self: &Arc<Self>,
+        attempt: &Attempt,
+        spare: Option<SpareProcesses>,
+    ) -> anyhow::Result<CommandOutcome> {
+        let Attempt { job, mut command, background_policy, lease, tail } = attempt.clone();
         let run_id = lease.run.id();
         let attempt = lease.run.attempt();
         let start = Instant::now();
@@ -123,20 +159,19 @@ impl JobRunner {
         let mut all_processes = async move { command.run_with_spare(spare, &command_lease).await }.boxed();
 
         let outcome = tokio::select! { biased;
-            outcome = &mut all_processes => outcome.map_err(|error| lease.run.own_failure(error))?,
+            outcome = &mut all_processes => outcome?,
             Ok(()) = detached.changed() => {
                 // The command has exited and left background processes, which a separate task now supervises.
                 self.background_limiter.add(&job, background.kill.clone());
-                let runner = Arc::clone(&self);
+                let runner = Arc::clone(self);
                 let lease = lease.clone();
-                let tail = tail.clone();
                 let lingering = lease.run.linger();
                 let code = detached.borrow().unwrap_or(exit::FAILED);
 
                 tokio::spawn(async move {
                     let _leave_limiter_on_drop = background.kill.drop_guard_ref();
                     let result = all_processes.await;
-                    match runner.background_error(&lease, result.err(), background.kill.is_cancelled(), tail) {
+                    match runner.background_error(&lease, result, background.kill.is_cancelled(), tail) {
                         None => tracing::info!(run_id = %lease.run.id(), "background processes ended"),
                         Some(error) if code == 0 => lingering.interrupted(error),
                         // The schedule tracks background work only for successful attempts, so report this directly.
@@ -148,11 +183,11 @@ impl JobRunner {
         };
 
         tracing::info!(%run_id, attempt, code = outcome.code(), duration_ms = millis(start.elapsed()), "command ended");
-        self.attempt_result(outcome, &lease, tail)
+        Ok(outcome)
     }
 
     /// Converts the outcome of a command into the result that the schedule records.
-    fn attempt_result(&self, outcome: CommandOutcome, lease: &RunLease, tail: OutputTail) -> WorkResult {
+    async fn attempt_result(&self, outcome: CommandOutcome, lease: &RunLease, tail: OutputTail) -> WorkResult {
         let (stop_reason, code) = match outcome {
             // The supervisor watches the run's signals, but the command was not stopped, so its work is complete.
             CommandOutcome::Exited(0) => {
@@ -165,13 +200,20 @@ impl JobRunner {
                 (Some(RunStopReason::EndOfTerm), code)
             }
             CommandOutcome::Exited(code) => (None, code),
+            CommandOutcome::KilledByGuard | CommandOutcome::Unfinished => (None, outcome.code()),
             // A stopped command has not succeeded even if it exits with 0, because its work may be incomplete.
             CommandOutcome::Stopped(code) => (Some(lease.stop_reason().unwrap_or(RunStopReason::EndOfTerm)), code),
         };
 
+        // A signal to all processes ends the command before this program has announced its handoff. The schedule counts
+        // an error as an interruption only once the drain has begun.
+        if stop_reason == Some(RunStopReason::EndOfTerm) {
+            lease.run.leadership().cancelled().await;
+        }
+
         let reason = match stop_reason {
             Some(stop_reason) => format!("stopped {}, with exit code {code}", stop_reason.text()),
-            None => exit::describe(code),
+            None => outcome.describe(),
         };
         let has_timed_out = stop_reason == Some(RunStopReason::Timeout);
         let error = CommandError { reason, exit_code: Some(code), has_timed_out, tail };
@@ -181,25 +223,27 @@ impl JobRunner {
     }
 
     /// Returns the error to report after the background processes of a run have ended. Their exit codes are unknown, so
-    /// there is an error only if this program has stopped them.
+    /// there is an error only if this program, its guard or a service manager has stopped them.
     fn background_error(
         &self,
         lease: &RunLease,
-        error: Option<anyhow::Error>,
+        result: anyhow::Result<CommandOutcome>,
         was_killed_by_limiter: bool,
         tail: OutputTail,
     ) -> Option<CommandError> {
-        let is_term_over = !lease.is_valid() || self.supervisor.has_second_signal();
+        let was_signalled = matches!(result, Ok(CommandOutcome::Stopped(_)));
+        let is_term_over = was_signalled || !lease.is_valid() || self.supervisor.has_second_signal();
         let stop_reason = match lease.stop_reason() {
             None if is_term_over => Some(RunStopReason::EndOfTerm),
             stop_reason => stop_reason,
         };
 
-        let why = match (stop_reason, error) {
+        let why = match (stop_reason, result) {
             (Some(stop_reason), _) => stop_reason.text().to_owned(),
-            (None, Some(error)) => format!("after an error: {error:#}"),
-            (None, None) if was_killed_by_limiter => "because too many runs have left processes behind".to_owned(),
-            (None, None) => return None,
+            (None, Err(error)) => format!("after an error: {error:#}"),
+            (None, Ok(_)) if was_killed_by_limiter => "because too many runs have left processes behind".to_owned(),
+            (None, Ok(CommandOutcome::KilledByGuard)) => "because their guard process was starved or killed".to_owned(),
+            (None, Ok(_)) => return None,
         };
         Some(CommandError {
             reason: format!("its background processes were stopped {why}"),
@@ -251,6 +295,31 @@ impl JobRunner {
             }
         };
         if self.failures.has_hook() { command.with_tail(label, tail) } else { command.with_label(label) }
+    }
+}
+
+/// One attempt of a run, with the command that it executes.
+#[derive(Clone)]
+struct Attempt {
+    job: String,
+    command: Supervisor,
+    background_policy: BackgroundPolicy,
+    lease: RunLease,
+    tail: OutputTail,
+}
+
+impl Attempt {
+    /// Converts an error of the supervisor into the result that the schedule records.
+    fn result_of_error(self, error: anyhow::Error) -> WorkResult {
+        let Self { lease, tail, .. } = self;
+        if !error.is::<TemporaryStartError>() {
+            return Err(lease.run.own_failure(error));
+        }
+
+        // The supervisor has retried the start until the run had to stop.
+        let has_timed_out = lease.stop_reason() == Some(RunStopReason::Timeout);
+        let error = CommandError { reason: error.to_string(), exit_code: None, has_timed_out, tail };
+        if has_timed_out { Err(lease.run.own_failure(error)) } else { Err(error.into()) }
     }
 }
 

@@ -108,6 +108,8 @@ pub(crate) fn variables(verb: &str) -> Vec<HelpEntry> {
 pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
     const COMMAND_STATUS: HelpEntry = ("0 to 121", "The command's own exit status");
     const FAILED: HelpEntry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
+    const FAILED_OR_UNFINISHED: HelpEntry =
+        ("125", "A wrong setting, a missing table or permission, an internal failure, or unfinished background work");
     const NO_COMMAND: HelpEntry = ("126, 127", "The command is not executable, or does not exist");
     const SIGNAL: HelpEntry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
     const STOPPED: HelpEntry = ("0", "Stopped by a signal");
@@ -117,7 +119,7 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
             COMMAND_STATUS,
             ("122", "The command reached --restart-limit, or failed its --trial"),
             ("123", "With --on-success exit: the term ended before the command finished"),
-            FAILED,
+            FAILED_OR_UNFINISHED,
             NO_COMMAND,
             SIGNAL,
         ],
@@ -125,7 +127,7 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
             COMMAND_STATUS,
             ("123", "The lock was lost, and the command was stopped"),
             ("124", "The lock did not become free in time; -E changes this status"),
-            FAILED,
+            FAILED_OR_UNFINISHED,
             NO_COMMAND,
             SIGNAL,
         ],

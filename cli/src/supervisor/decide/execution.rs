@@ -1,7 +1,7 @@
 //! The state machine for one execution of a command. It decides which signals to send, and when to kill.
 //!
 //! ```text
-//! Working ──▶ AwaitingLeftovers ──▶ TerminatingLeftovers ──▶ Stopping ──▶ Killing
+//! Working ──▶ AwaitingLeftovers ──▶ TerminatingIdle ──▶ TerminatingLeftovers ──▶ Stopping ──▶ Killing
 //! ```
 //!
 //! Phases may be skipped, but are never revisited.
@@ -30,6 +30,9 @@ const GUARD_KILL_TIMEOUT: Duration = Duration::from_millis(25);
 const LEFTOVER_KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL for leftovers that have not finished. It is enough to remove a lock file.
 const LEFTOVER_STOP_TIME: Duration = Duration::from_secs(1);
+/// How long working leftovers may take to finish once the idle leftovers have received SIGTERM. For example, `tee` ends
+/// only when the last process has closed its pipe.
+const IDLE_STOP_TIME: Duration = Duration::from_secs(1);
 /// How long the leftovers of a failed service may take to finish. A filter needs that time to print the cause.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_millis(500);
 /// How often the lease's deadline is read. The shortest lease is renewed every half second.
@@ -52,13 +55,22 @@ pub(crate) struct StopPolicy {
 pub(crate) enum LeftoverPolicy {
     /// Give the leftovers no time to finish.
     Kill,
-    /// Give the leftovers this time to finish.
-    Await(Duration),
+    /// Give the leftovers this time to finish. After exit code 0, the command is
+    /// [unfinished](CommandOutcome::Unfinished) if one of them still works then.
+    MustFinish(Duration),
+    /// Like `MustFinish`, but after a failure the leftovers get at most [`WAIT_AFTER_FAILURE`].
+    MustFinishAfterSuccess(Duration),
     /// Give the leftovers this time after exit code 0. After a failure they get at most [`WAIT_AFTER_FAILURE`], so that
     /// failover is hardly delayed.
     AwaitAfterSuccess(Duration),
     /// Let the leftovers run until they exit, or until the command itself would have to stop.
     Keep,
+}
+
+impl LeftoverPolicy {
+    fn must_finish(self) -> bool {
+        matches!(self, Self::MustFinish(_) | Self::MustFinishAfterSuccess(_))
+    }
 }
 
 /// The state of the lease, the clock and the stop signal, which the driver reads before each step. All times are from
@@ -109,6 +121,11 @@ pub(crate) enum CommandEvent {
     Key(i32),
     /// The terminal has sent this signal for a key that the command should handle, and may not have received.
     KeyToForward(i32),
+    /// The stop signal that this program has received was also sent to the command's processes, as systemd does by
+    /// default.
+    SignalledDirectly,
+    /// Processes of the command are killed without a request, because the guard has reached its deadline or has died.
+    KilledByGuard,
     /// The first process has exited.
     Exited { code: u8, is_by_signal: bool, has_leftovers: bool },
     /// None of the command's processes is left.
@@ -130,6 +147,11 @@ pub(crate) enum CommandAction {
     Kill,
     /// Send SIGTERM to the leftovers, and log that they have not finished in time.
     TerminateLeftovers,
+    /// Send SIGTERM to the leftovers that do no work for the command, and log them.
+    TerminateIdle,
+    /// Send SIGTERM to the leftovers. If one of them still works, log it, and call
+    /// [`CommandExecution::mark_unfinished`].
+    TerminateUnfinished,
     /// Tell the guard to kill all processes, and log the leftovers that have not finished in time.
     KillLeftovers,
     /// Take the terminal back from the leftovers, as a shell would, so that Ctrl-C can end the wait for them.
@@ -153,12 +175,28 @@ pub(crate) enum CommandOutcome {
     Exited(u8),
     /// The command has ended after a request to stop. Its work may be incomplete, even with exit code 0.
     Stopped(u8),
+    /// The first process has exited with 0, but leftovers that still worked were terminated.
+    Unfinished,
+    /// The command was killed while the lease was valid, because its guard was starved of CPU time or has died.
+    KilledByGuard,
 }
 
 impl CommandOutcome {
     pub(crate) fn code(self) -> u8 {
-        let (Self::Exited(code) | Self::Stopped(code)) = self;
-        code
+        match self {
+            Self::Exited(code) | Self::Stopped(code) => code,
+            Self::Unfinished => exit::FAILED,
+            Self::KilledByGuard => exit::of_signal(SIGKILL),
+        }
+    }
+
+    /// Describes how the command has ended, to follow the words "ended with". A job's record keeps 60 characters of it.
+    pub(crate) fn describe(self) -> String {
+        match self {
+            Self::Exited(code) | Self::Stopped(code) => exit::describe(code),
+            Self::Unfinished => "unfinished background processes".to_owned(),
+            Self::KilledByGuard => format!("exit code {} (its guard process was starved or killed)", self.code()),
+        }
     }
 }
 
@@ -176,7 +214,11 @@ enum ExecutionPhase {
     AwaitingLeftovers {
         until: Duration,
     },
-    /// The leftovers have not finished, and have received SIGTERM. The outcome no longer changes.
+    /// The idle leftovers have received SIGTERM, and the working leftovers have a last moment to finish.
+    TerminatingIdle {
+        until: Duration,
+    },
+    /// The leftovers have not finished, and have received SIGTERM. A stop no longer changes the outcome.
     TerminatingLeftovers {
         kill_at: Duration,
     },
@@ -207,6 +249,16 @@ pub(crate) struct CommandExecution {
     first: FirstProcessState,
     has_terminal: bool,
     leftovers: LeftoverPolicy,
+    /// Whether the first process has exited, and background processes were kept running.
+    is_detached: bool,
+    /// What has hit the first process while it was running, without a request from this state machine.
+    interference: Option<Interference>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interference {
+    DirectSignal,
+    GuardKill,
 }
 
 impl CommandExecution {
@@ -217,6 +269,8 @@ impl CommandExecution {
             first: FirstProcessState::Starting,
             has_terminal: false,
             leftovers,
+            is_detached: false,
+            interference: None,
         }
     }
 
@@ -241,6 +295,8 @@ impl CommandExecution {
                 self.first = FirstProcessState::Running(pid);
                 self.has_terminal = has_terminal;
             }
+            CommandEvent::SignalledDirectly => self.on_direct_signal(),
+            CommandEvent::KilledByGuard => self.on_guard_kill(),
             CommandEvent::Exited { code, has_leftovers, .. } => {
                 actions.extend(self.on_exit(code, has_leftovers, lease));
             }
@@ -255,7 +311,7 @@ impl CommandExecution {
     pub(crate) fn wake_at(&self, now: Duration) -> Duration {
         let timer = match self.phase {
             ExecutionPhase::Working => None,
-            ExecutionPhase::AwaitingLeftovers { until } => Some(until),
+            ExecutionPhase::AwaitingLeftovers { until } | ExecutionPhase::TerminatingIdle { until } => Some(until),
             ExecutionPhase::TerminatingLeftovers { kill_at } => Some(kill_at),
             ExecutionPhase::Stopping { signal_at, kill_at, .. } => signal_at.or(Some(kill_at)),
             ExecutionPhase::Killing { kill_guard_at } => kill_guard_at,
@@ -269,6 +325,45 @@ impl CommandExecution {
                 Some(RunningCommand { pid, is_stopping: self.phase != ExecutionPhase::Working })
             }
             FirstProcessState::Starting | FirstProcessState::Ended(_) => None,
+        }
+    }
+
+    /// Notes that [`CommandAction::TerminateUnfinished`] has found a leftover that still works.
+    pub(crate) fn mark_unfinished(&mut self) {
+        debug_assert_eq!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(0)));
+        self.first = FirstProcessState::Ended(CommandOutcome::Unfinished);
+    }
+
+    /// Whether the first process has succeeded, and that success depends on the leftovers.
+    fn needs_leftovers_to_finish(&self) -> bool {
+        self.leftovers.must_finish() && self.first == FirstProcessState::Ended(CommandOutcome::Exited(0))
+    }
+
+    fn on_direct_signal(&mut self) {
+        match self.first {
+            FirstProcessState::Starting | FirstProcessState::Running(_) => {
+                self.interference = Some(Interference::DirectSignal);
+            }
+            FirstProcessState::Ended(outcome) if self.is_detached => {
+                self.first = FirstProcessState::Ended(CommandOutcome::Stopped(outcome.code()));
+            }
+            FirstProcessState::Ended(_) => {}
+        }
+    }
+
+    fn on_guard_kill(&mut self) {
+        let is_awaiting =
+            matches!(self.phase, ExecutionPhase::AwaitingLeftovers { .. } | ExecutionPhase::TerminatingIdle { .. });
+        let cuts_leftovers = is_awaiting && self.needs_leftovers_to_finish() || self.is_detached;
+
+        match self.first {
+            FirstProcessState::Starting | FirstProcessState::Running(_) => {
+                self.interference.get_or_insert(Interference::GuardKill);
+            }
+            FirstProcessState::Ended(CommandOutcome::Exited(_)) if cuts_leftovers => {
+                self.first = FirstProcessState::Ended(CommandOutcome::KilledByGuard);
+            }
+            FirstProcessState::Ended(_) => {}
         }
     }
 
@@ -301,7 +396,7 @@ impl CommandExecution {
     fn stop_leftovers(&mut self, lease: &LeaseSnapshot) -> Option<CommandAction> {
         let stop_ends_at = lease.now.saturating_add(self.time_to_stop(lease));
         let until = match self.phase {
-            ExecutionPhase::AwaitingLeftovers { until } => until,
+            ExecutionPhase::AwaitingLeftovers { until } | ExecutionPhase::TerminatingIdle { until } => until,
             ExecutionPhase::TerminatingLeftovers { kill_at } => {
                 let kill_at = kill_at.min(stop_ends_at);
                 self.phase = ExecutionPhase::Stopping { signal_at: None, kill_at, was_valid: lease.is_valid };
@@ -311,7 +406,7 @@ impl CommandExecution {
         };
 
         // A success no longer counts, because the work of the leftovers may be incomplete. A failure stays a failure.
-        debug_assert!(matches!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(_))));
+        debug_assert!(matches!(self.first, FirstProcessState::Ended(_)));
         if self.first == FirstProcessState::Ended(CommandOutcome::Exited(0)) {
             self.first = FirstProcessState::Ended(CommandOutcome::Stopped(0));
         }
@@ -340,6 +435,12 @@ impl CommandExecution {
 
         match outcome {
             CommandOutcome::Exited(code) => self.apply_leftover_policy(code, lease),
+            // The leftovers have received the signal too, and may take as long to finish as the command would have.
+            CommandOutcome::Stopped(_)
+                if self.interference == Some(Interference::DirectSignal) && self.phase == ExecutionPhase::Working =>
+            {
+                Vec::new()
+            }
             // Send the stop signal to the leftovers too, because a wrapper such as `sh -c` or `npm start` dies of the
             // signal without forwarding it.
             CommandOutcome::Stopped(_) => {
@@ -349,15 +450,24 @@ impl CommandExecution {
                 }
                 Vec::new()
             }
+            CommandOutcome::Unfinished | CommandOutcome::KilledByGuard => Vec::new(),
         }
     }
 
     fn apply_leftover_policy(&mut self, code: u8, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         let time = match self.leftovers {
-            LeftoverPolicy::Keep => return vec![CommandAction::Detach(code)],
-            LeftoverPolicy::Await(time) => time,
-            LeftoverPolicy::AwaitAfterSuccess(time) if code == 0 => time,
-            LeftoverPolicy::AwaitAfterSuccess(time) => time.min(WAIT_AFTER_FAILURE),
+            LeftoverPolicy::Keep => {
+                self.is_detached = true;
+                return vec![CommandAction::Detach(code)];
+            }
+            LeftoverPolicy::MustFinish(time) => time,
+            LeftoverPolicy::MustFinishAfterSuccess(time) | LeftoverPolicy::AwaitAfterSuccess(time) => {
+                if code == 0 {
+                    time
+                } else {
+                    time.min(WAIT_AFTER_FAILURE)
+                }
+            }
             LeftoverPolicy::Kill => {
                 self.phase = ExecutionPhase::TerminatingLeftovers { kill_at: lease.now + LEFTOVER_STOP_TIME };
                 return vec![self.signal_action(SIGTERM), self.signal_action(SIGCONT), CommandAction::WarnOfBackground];
@@ -372,7 +482,11 @@ impl CommandExecution {
         // A terminal or a service manager signals the command together with this program. So after a stop signal, an
         // exit counts as a stop even if this program has not begun to stop the command.
         let is_by_itself = self.phase == ExecutionPhase::Working && lease.is_valid && lease.signal.is_none();
-        if is_by_itself { CommandOutcome::Exited(code) } else { CommandOutcome::Stopped(code) }
+        match self.interference {
+            None if is_by_itself => CommandOutcome::Exited(code),
+            Some(Interference::GuardKill) if is_by_itself => CommandOutcome::KilledByGuard,
+            None | Some(Interference::GuardKill | Interference::DirectSignal) => CommandOutcome::Stopped(code),
+        }
     }
 
     fn final_outcome(&self, lease: &LeaseSnapshot) -> Option<CommandOutcome> {
@@ -389,10 +503,10 @@ impl CommandExecution {
     /// Returns the actions that the current time or a lost lease requires, and moves to the matching phase.
     fn due_actions(&mut self, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         match self.phase {
-            ExecutionPhase::AwaitingLeftovers { until } if lease.now >= until => {
-                self.phase = ExecutionPhase::TerminatingLeftovers { kill_at: lease.now + LEFTOVER_STOP_TIME };
-                // The user's stop signal is not used, because a script's background processes ignore SIGINT and SIGQUIT.
-                vec![CommandAction::TerminateLeftovers, self.signal_action(SIGCONT)]
+            ExecutionPhase::AwaitingLeftovers { until } | ExecutionPhase::TerminatingIdle { until }
+                if lease.now >= until =>
+            {
+                vec![self.end_wait_for_leftovers(lease), self.signal_action(SIGCONT)]
             }
             ExecutionPhase::TerminatingLeftovers { kill_at } if lease.now >= kill_at => {
                 // If the guard fails to kill the leftovers in time, this program kills them, as after any other stop.
@@ -430,16 +544,31 @@ impl CommandExecution {
             }
             ExecutionPhase::Working
             | ExecutionPhase::AwaitingLeftovers { .. }
+            | ExecutionPhase::TerminatingIdle { .. }
             | ExecutionPhase::TerminatingLeftovers { .. }
             | ExecutionPhase::Stopping { .. }
             | ExecutionPhase::Killing { .. } => Vec::new(),
         }
     }
 
+    /// Leftovers get SIGTERM and not the user's stop signal, because a script's background processes ignore SIGINT and
+    /// SIGQUIT.
+    fn end_wait_for_leftovers(&mut self, lease: &LeaseSnapshot) -> CommandAction {
+        let must_finish = self.needs_leftovers_to_finish();
+        if must_finish && matches!(self.phase, ExecutionPhase::AwaitingLeftovers { .. }) {
+            self.phase = ExecutionPhase::TerminatingIdle { until: lease.now + IDLE_STOP_TIME };
+            return CommandAction::TerminateIdle;
+        }
+
+        self.phase = ExecutionPhase::TerminatingLeftovers { kill_at: lease.now + LEFTOVER_STOP_TIME };
+        if must_finish { CommandAction::TerminateUnfinished } else { CommandAction::TerminateLeftovers }
+    }
+
     fn kill(&mut self, lease: &LeaseSnapshot) -> Option<CommandAction> {
         match self.phase {
             ExecutionPhase::Working
             | ExecutionPhase::AwaitingLeftovers { .. }
+            | ExecutionPhase::TerminatingIdle { .. }
             | ExecutionPhase::TerminatingLeftovers { .. }
             | ExecutionPhase::Stopping { .. } => {
                 self.phase = ExecutionPhase::Killing { kill_guard_at: Some(lease.now + GUARD_KILL_TIMEOUT) };

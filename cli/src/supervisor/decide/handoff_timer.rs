@@ -39,7 +39,7 @@ impl HandoffTimer {
         self.grace_period = self.grace_period.saturating_mul(2);
 
         // Exit code 0 fails the trial too, because a command that exits immediately does no work.
-        let has_exited_by_itself = matches!(end.outcome, Ok(CommandOutcome::Exited(_)));
+        let has_exited_by_itself = matches!(end.outcome, Ok(CommandOutcome::Exited(_) | CommandOutcome::KilledByGuard));
         end.signal.is_none() && (has_exited_by_itself || end.reason.is_none())
     }
 

@@ -54,9 +54,9 @@ impl TermEnd {
     /// Describes why the work has ended. The text assumes that the term itself had not ended yet.
     pub(crate) fn cause(&self) -> String {
         match &self.outcome {
-            Ok(CommandOutcome::Exited(code)) => format!("the command has ended with {}", exit::describe(*code)),
             // Only a failed health check stops a command while its term continues.
             Ok(CommandOutcome::Stopped(_)) => "the command was stopped, because --check has failed".to_owned(),
+            Ok(outcome) => format!("the command has ended with {}", outcome.describe()),
             Err(why) => why.clone(),
         }
     }
@@ -107,7 +107,7 @@ impl RestartPolicy {
 
     /// Updates the decision after a term. Returns an error with the cause if the term counts as failed.
     pub(crate) fn handle(&mut self, end: TermEnd, now: Duration) -> Result<(), String> {
-        use CommandOutcome::{Exited, Stopped};
+        use CommandOutcome::{Exited, KilledByGuard, Stopped, Unfinished};
 
         if self.next != AfterTerm::Campaign {
             return Ok(());
@@ -123,7 +123,14 @@ impl RestartPolicy {
 
             (Ok(Exited(0)), None, _) if runs_once => AfterTerm::Exit(0.into()),
             (Ok(Exited(0)), None, _) => AfterTerm::Campaign,
-            (Ok(Exited(code)), None, _) => return self.record_failure(Some(code), why, now),
+            (Ok(outcome @ (Exited(_) | KilledByGuard)), None, _) => {
+                return self.record_failure(Some(outcome.code()), why, now);
+            }
+            // A restart would repeat the finished part of the work, and leave the same processes again.
+            (Ok(Unfinished), None, _) => {
+                self.next = AfterTerm::Exit(Unfinished.code().into());
+                return Err(why);
+            }
 
             (Ok(Stopped(_)) | Err(_), None, Some(reason)) if runs_once => {
                 let why = format!("the term has ended ({reason}), so the command was stopped before it had finished");
@@ -167,8 +174,8 @@ pub(crate) fn exit_of_lock(end: TermEnd) -> Result<ProgramExit, String> {
         && reason.is_forced()
     {
         let command = match end.outcome {
-            Ok(CommandOutcome::Exited(code)) => format!("had ended with {}", exit::describe(code)),
             Ok(CommandOutcome::Stopped(_)) | Err(_) => "was stopped".to_owned(),
+            Ok(outcome) => format!("had ended with {}", outcome.describe()),
         };
         let why = format!("the lock was lost ({reason}); the command {command}");
         return Ok(ProgramExit { code: exit::LOST, why: Some(why) });
@@ -184,6 +191,10 @@ fn exit_of_one_shot(outcome: CommandOutcome, signal: Option<i32>) -> ProgramExit
             code: exit::of_signal(signal.unwrap_or(SIGTERM)),
             why: Some("the command was stopped, and may not have finished".to_owned()),
         },
-        CommandOutcome::Exited(code) | CommandOutcome::Stopped(code) => code.into(),
+        CommandOutcome::KilledByGuard => ProgramExit {
+            code: outcome.code(),
+            why: Some(format!("the command has ended with {}", outcome.describe())),
+        },
+        CommandOutcome::Exited(_) | CommandOutcome::Stopped(_) | CommandOutcome::Unfinished => outcome.code().into(),
     }
 }

@@ -7,11 +7,11 @@ use fastrand::Rng;
 use signal_hook::consts::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use super::CommandAction::{
-    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, TerminateLeftovers,
-    WarnOfBackground, WarnOfTimeout,
+    Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, TerminateIdle, TerminateLeftovers,
+    TerminateUnfinished, WarnOfBackground, WarnOfTimeout,
 };
-use super::CommandEvent::{AllDead, ForceKill, MustStop, Timer};
-use super::CommandOutcome::{Exited, Stopped};
+use super::CommandEvent::{AllDead, ForceKill, MustStop, SignalledDirectly, Timer};
+use super::CommandOutcome::{Exited, KilledByGuard, Stopped, Unfinished};
 use super::*;
 
 const fn ms(number: u64) -> Duration {
@@ -93,7 +93,7 @@ fn leftovers_get_stop_signal_and_remaining_time_only_during_stop() {
 #[test]
 fn leftovers_get_time_to_finish_unless_that_delays_failover() {
     let fails = CommandEvent::Exited { code: 1, is_by_signal: false, has_leftovers: true };
-    let of_lock = CommandExecution::new(POLICY, LeftoverPolicy::Await(ms(1_000)));
+    let of_lock = CommandExecution::new(POLICY, LeftoverPolicy::MustFinish(ms(1_000)));
     assert_steps_of(
         of_lock,
         &[
@@ -133,9 +133,83 @@ fn leftovers_get_time_to_finish_unless_that_delays_failover() {
 }
 
 #[test]
+fn success_of_a_one_shot_command_needs_its_working_leftovers_to_finish() {
+    for policy in [LeftoverPolicy::MustFinish(ms(1_000)), LeftoverPolicy::MustFinishAfterSuccess(ms(1_000))] {
+        let exits = (0, HELD, EXIT_WITH_LEFTOVERS, &[TakeTerminal][..]);
+        let ends_idle = (1_000, HELD, Timer, &[TerminateIdle, SignalLeftovers(SIGCONT)][..]);
+        for next in [
+            (1_999, HELD, AllDead, &[Finish(Some(Exited(0)))][..]),
+            (1_999, HELD, Timer, &[]),
+            (1_999, HELD, MustStop, STOP_LEFTOVERS),
+            (1_999, signalled(SIGTERM), AllDead, &[Finish(Some(Stopped(0)))]),
+            (1_999, lost(TakenOver), Timer, &[Kill]),
+            (2_000, HELD, Timer, &[TerminateUnfinished, SignalLeftovers(SIGCONT)]),
+        ] {
+            assert_steps_of(CommandExecution::new(POLICY, policy), &[exits, ends_idle, next]);
+        }
+
+        let mut execution = CommandExecution::new(POLICY, policy);
+        for (at, event) in [(0, EXIT_WITH_LEFTOVERS), (1_000, Timer), (2_000, Timer)] {
+            execution.handle(event, &LeaseSnapshot { now: ms(at), ..HELD });
+        }
+        execution.mark_unfinished();
+        assert_eq!(execution.handle(AllDead, &signalled(SIGTERM)), [Finish(Some(Unfinished))]);
+    }
+}
+
+/// The outcome of a command that has started, gets `events` under `lease`, and then has no process left.
+fn outcome_after(policy: LeftoverPolicy, lease: &LeaseSnapshot, events: &[CommandEvent]) -> Vec<CommandAction> {
+    let mut execution = CommandExecution::new(POLICY, policy);
+    execution.handle(CommandEvent::Started { pid: 7, has_terminal: false }, &HELD);
+    for event in events {
+        execution.handle(*event, lease);
+    }
+    execution.handle(AllDead, lease)
+}
+
+#[test]
+fn kill_by_the_guard_and_direct_signal_count_only_if_they_cut_work() {
+    use LeftoverPolicy::{AwaitAfterSuccess, Keep, MustFinish};
+    let guard_kills = CommandEvent::KilledByGuard;
+    let exits = |code| CommandEvent::Exited { code, is_by_signal: false, has_leftovers: false };
+
+    for row @ (policy, lease, events, outcome) in [
+        (Keep, HELD, &[guard_kills, exits(137)][..], KilledByGuard),
+        (Keep, HELD, &[guard_kills], KilledByGuard),
+        (Keep, HELD, &[exits(137)], Exited(137)),
+        (Keep, HELD, &[exits(0), guard_kills], Exited(0)),
+        (Keep, HELD, &[MustStop, guard_kills, exits(137)], Stopped(137)),
+        (Keep, lost(Deadline), &[guard_kills, exits(137)], Stopped(137)),
+        (Keep, HELD, &[EXIT_WITH_LEFTOVERS, guard_kills], KilledByGuard),
+        (MustFinish(ms(1_000)), HELD, &[EXIT_WITH_LEFTOVERS, guard_kills], KilledByGuard),
+        (AwaitAfterSuccess(ms(1_000)), HELD, &[EXIT_WITH_LEFTOVERS, guard_kills], Exited(0)),
+        (LeftoverPolicy::Kill, HELD, &[EXIT_WITH_LEFTOVERS, guard_kills], Exited(0)),
+        (Keep, HELD, &[SignalledDirectly, exits(0)], Stopped(0)),
+        (Keep, HELD, &[SignalledDirectly, exits(1)], Stopped(1)),
+        (Keep, HELD, &[EXIT_WITH_LEFTOVERS, SignalledDirectly], Stopped(0)),
+        (LeftoverPolicy::Kill, HELD, &[EXIT_WITH_LEFTOVERS, SignalledDirectly], Exited(0)),
+    ] {
+        assert_eq!(outcome_after(policy, &lease, events), [Finish(Some(outcome))], "{row:?}");
+    }
+}
+
+#[test]
+fn leftovers_that_were_signalled_directly_get_no_second_signal_until_they_must_stop() {
+    assert_steps_of(
+        CommandExecution::new(POLICY, LeftoverPolicy::Keep),
+        &[
+            (0, HELD, SignalledDirectly, &[]),
+            (0, HELD, EXIT_WITH_LEFTOVERS, &[]),
+            (2_000, HELD, Timer, &[]),
+            (2_000, HELD, MustStop, STOP_LEFTOVERS),
+        ],
+    );
+}
+
+#[test]
 fn command_without_leftovers_finishes_without_a_wait() {
-    use LeftoverPolicy::{Await, AwaitAfterSuccess, Keep};
-    for leftovers in [LeftoverPolicy::Kill, Await(ms(1_000)), AwaitAfterSuccess(ms(1_000)), Keep] {
+    use LeftoverPolicy::{AwaitAfterSuccess, Keep, MustFinish};
+    for leftovers in [LeftoverPolicy::Kill, MustFinish(ms(1_000)), AwaitAfterSuccess(ms(1_000)), Keep] {
         for code in [0, 1] {
             let exits = CommandEvent::Exited { code, is_by_signal: false, has_leftovers: false };
             assert_steps_of(
@@ -168,7 +242,7 @@ fn time_after_sigterm_ends_with_the_lease_and_changes_no_outcome() {
 
 #[test]
 fn stop_at_the_end_of_the_wait_leaves_time_after_its_signal() {
-    let of_lock = |policy| CommandExecution::new(policy, LeftoverPolicy::Await(ms(1_000)));
+    let of_lock = |policy| CommandExecution::new(policy, LeftoverPolicy::MustFinish(ms(1_000)));
     let exits = (0, HELD, EXIT_WITH_LEFTOVERS, &[TakeTerminal][..]);
     assert_steps_of(
         of_lock(StopPolicy { timeout: ms(5_000), ..POLICY }),
@@ -269,7 +343,7 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
     ];
     events.sort_by_key(|(at, _)| *at);
 
-    let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::Await(timeout)]).unwrap();
+    let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::AwaitAfterSuccess(timeout)]).unwrap();
     let work_ends_at = if leftovers == LeftoverPolicy::Kill { exit_at } else { dead_at.min(exit_at + timeout) };
     let mut execution = CommandExecution::new(StopPolicy { signal: None, timeout }, leftovers);
     let mut now = ms(0);
@@ -363,6 +437,8 @@ fn exit_code_follows_end_of_term() {
         (end(Some(Exited(0)), Some(Resigned), None), false, [None, Some(0), None], 0),
         (end(Some(Exited(0)), None, Some(SIGTERM)), false, [Some(0); 3], 0),
         (end(Some(Exited(4)), None, None), true, [None, None, Some(4)], 4),
+        (end(Some(KilledByGuard), None, None), true, [None, None, Some(137)], 137),
+        (end(Some(Unfinished), None, None), true, [Some(125); 3], 125),
         (end(Some(Stopped(0)), None, None), true, [None, None, Some(143)], 143),
         (end(Some(Stopped(0)), Some(Resigned), None), false, [None, Some(123), None], 143),
         (end(Some(Stopped(137)), Some(TakenOver), None), false, [None, Some(123), None], 123),

@@ -14,7 +14,7 @@ use rustix::process::{
 
 use super::send_signal::{SignalError, SignalTarget, send_to_all};
 use super::unkillable::UnkillableAlarm;
-use crate::supervisor::decide::{KillRounds, ProcessSource, SurvivorState};
+use crate::supervisor::decide::{KillRounds, Leftover, ProcessSource, SurvivorState};
 
 /// A placeholder id for processes whose entries could not be read, which count as living children. No real process has
 /// this id, so signals to it are harmless. It must not be 0, which is the parent id of PID 1.
@@ -26,8 +26,17 @@ struct ProcessEntry {
     parent: i32,
     /// The id of the process group, or 0 if it is not known.
     group: i32,
+    /// The id of the session, or 0 if it is not known.
+    session: i32,
     /// Whether all threads of the process are known to have ended.
     is_zombie: bool,
+}
+
+impl ProcessEntry {
+    /// A living process of which only the parent is known.
+    fn child(pid: i32, parent: i32) -> Self {
+        Self { pid, parent, group: 0, session: 0, is_zombie: false }
+    }
 }
 
 /// Kills all descendants of this process, and returns when none is left. This process must be a subreaper, so that it
@@ -191,23 +200,32 @@ pub(super) fn is_in_own_group(pid: i32) -> bool {
     group_of(getpid().as_raw_nonzero().get()) == Some(group)
 }
 
-/// Lists each living process that descends from `guard` or belongs to one of `groups`, as "name (pid)".
-pub(super) fn describe_tree(guard: Option<Pid>, groups: &[Pid]) -> Vec<String> {
+/// Lists each living process that descends from `guard` or belongs to one of `groups`. An entry that can't be read
+/// counts as such a process, without a name or an id.
+pub(super) fn list_leftovers(guard: Option<Pid>, groups: &[Pid]) -> Vec<Leftover> {
     let processes = process_table();
+    let is_group = |id: i32| groups.iter().any(|group| group.as_raw_nonzero().get() == id);
+    let own_session = read_entry(getpid().as_raw_nonzero().get()).map(|process| process.session);
     let below_guard = guard.map(|guard| descendants(&processes, guard.as_raw_nonzero().get())).unwrap_or_default();
 
-    let mut names = Vec::new();
-    for process in processes {
-        let is_member = groups.iter().any(|group| group.as_raw_nonzero().get() == process.group);
-        let is_of_tree = is_member || below_guard.contains(&process.pid);
-        if is_of_tree
-            && !process.is_zombie
-            && let Ok(name) = read_proc_file(&format!("{}/comm", process.pid))
-        {
-            names.push(format!("{} ({})", String::from_utf8_lossy(&name).trim_end(), process.pid));
+    let mut leftovers = Vec::new();
+    for ProcessEntry { pid, parent, group, session, is_zombie } in processes {
+        let is_of_tree = is_group(group) || below_guard.contains(&pid);
+        if pid == UNKNOWN {
+            leftovers.push(Leftover::default());
+        } else if is_of_tree && !is_zombie {
+            let read = |file| read_proc_file(&format!("{pid}/{file}")).unwrap_or_default();
+            leftovers.push(Leftover {
+                pid,
+                parent,
+                name: String::from_utf8_lossy(&read("comm")).trim_end().to_owned(),
+                arguments: String::from_utf8_lossy(&read("cmdline")).split('\0').map(str::to_owned).collect(),
+                // A session that the command itself has created has the id of the command's group.
+                is_detached: Some(session) != own_session && !is_group(session),
+            });
         }
     }
-    names
+    leftovers
 }
 
 pub(super) fn count_members(group: Pid) -> usize {
@@ -267,7 +285,7 @@ fn listed_children(parent: i32) -> Vec<ProcessEntry> {
             Ok(list) => {
                 let list = String::from_utf8(list).unwrap_or_default();
                 let pids = list.split_whitespace().filter_map(|pid| pid.parse().ok());
-                found.extend(pids.map(|pid| ProcessEntry { pid, parent, group: 0, is_zombie: false }));
+                found.extend(pids.map(|pid| ProcessEntry::child(pid, parent)));
             }
             Err(error) => found.extend(placeholder_for(&error)),
         }
@@ -292,12 +310,18 @@ fn read_entry(pid: i32) -> Option<ProcessEntry> {
     // UTF-8, because the kernel may truncate it within a character.
     let after_name = stat.rsplit(|byte| *byte == b')').next()?;
     let fields: Vec<&str> = str::from_utf8(after_name).ok()?.split_whitespace().collect();
-    let [state, parent, group, ..] = fields[..] else { return None };
+    let [state, parent, group, session, ..] = fields[..] else { return None };
 
     // The state describes only the main thread, which may exit while other threads still run.
     let thread_count = fields.get(17);
     let is_zombie = state == "Z" && thread_count == Some(&"1");
-    Some(ProcessEntry { pid, parent: parent.parse().ok()?, group: group.parse().ok()?, is_zombie })
+    Some(ProcessEntry {
+        pid,
+        parent: parent.parse().ok()?,
+        group: group.parse().ok()?,
+        session: session.parse().ok()?,
+        is_zombie,
+    })
 }
 
 /// Opens `/proc` once and keeps it open. Call it before the command starts, because the command may unmount `/proc`.
@@ -334,7 +358,7 @@ fn placeholder_for(error: &io::Error) -> Option<ProcessEntry> {
 }
 
 fn unknown_child() -> ProcessEntry {
-    ProcessEntry { pid: UNKNOWN, parent: getpid().as_raw_nonzero().get(), group: 0, is_zombie: false }
+    ProcessEntry::child(UNKNOWN, getpid().as_raw_nonzero().get())
 }
 
 #[cfg(test)]
@@ -348,7 +372,7 @@ mod tests {
     #[test]
     fn descendants_are_found_in_any_order() {
         let table = [(7, 5), (5, 2), (3, 1), (6, 5), (8, 7), (2, 1), (9, 3)];
-        let processes = table.map(|(pid, parent)| ProcessEntry { pid, parent, group: 0, is_zombie: false });
+        let processes = table.map(|(pid, parent)| ProcessEntry::child(pid, parent));
         assert_eq!(descendants(&processes, 2), BTreeSet::from([5, 6, 7, 8]));
         assert_eq!(descendants(&processes, 9), BTreeSet::new());
     }
@@ -356,7 +380,7 @@ mod tests {
     #[test]
     fn placeholder_has_no_descendants_and_cannot_be_signalled() {
         let own_pid = getpid().as_raw_nonzero().get();
-        let process = |pid, parent| ProcessEntry { pid, parent, group: 0, is_zombie: false };
+        let process = ProcessEntry::child;
         let table = [process(1, 0), process(2, 0), process(3, 1), process(own_pid, 1), unknown_child()];
         assert_eq!(descendants(&table, own_pid), BTreeSet::from([UNKNOWN]));
 

@@ -145,22 +145,29 @@ pub(super) fn as_survivors(groups: impl Iterator<Item = Pid>) -> BTreeSet<i32> {
     groups.map(|group| -group.as_raw_nonzero().get()).collect()
 }
 
-/// Lists the members of the groups as "name (pid)". `None` if `ps` fails or takes too long.
+/// Lists the living members of the groups. `None` if `ps` fails or takes too long.
 #[cfg(not(target_os = "linux"))]
-pub(super) async fn describe_members(groups: &[Pid]) -> Option<Vec<String>> {
+pub(super) async fn list_members(groups: &[Pid]) -> Option<Vec<crate::supervisor::decide::Leftover>> {
     let groups: Vec<String> = groups.iter().map(Pid::to_string).collect();
     let mut ps = tokio::process::Command::new("/bin/ps");
-    ps.args(["-A", "-o", "pgid=", "-o", "pid=", "-o", "ucomm="]).kill_on_drop(true);
-    let table = tokio::time::timeout(Duration::from_millis(500), ps.output()).await.ok()?.ok()?;
+    ps.args(["-A", "-ww", "-o", "pgid=", "-o", "pid=", "-o", "ppid=", "-o", "state=", "-o", "ucomm=", "-o", "args="]);
+    let table = tokio::time::timeout(Duration::from_millis(500), ps.kill_on_drop(true).output()).await.ok()?.ok()?;
 
-    let mut names = Vec::new();
+    let mut members = Vec::new();
     for line in String::from_utf8_lossy(&table.stdout).lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
-        if let [pgid, pid, name @ ..] = words.as_slice()
+        if let [pgid, pid, parent, state, name, arguments @ ..] = words.as_slice()
             && groups.iter().any(|group| group == pgid)
+            && !state.starts_with('Z')
         {
-            names.push(format!("{} ({pid})", name.join(" ")));
+            members.push(crate::supervisor::decide::Leftover {
+                pid: pid.parse().ok()?,
+                parent: parent.parse().ok()?,
+                name: (*name).to_owned(),
+                arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
+                is_detached: false,
+            });
         }
     }
-    Some(names)
+    table.status.success().then_some(members)
 }

@@ -34,11 +34,12 @@ use super::message::{FromGuard, ToGuard, encode_line};
 use super::release::{LeaseReleaser, LeaseReleaserOptions};
 use super::send_signal::SignalTarget;
 use super::shim::{CommandSetup, ExecShim};
+use super::start_error::{SHORTAGE_EXIT_CODE, TemporaryStartError};
 use super::terminal::{ForegroundJob, KeySignalPipe, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::{report, report_with_timeout};
 use crate::supervisor::files::prepare_file_removal;
-use crate::supervisor::signals::hold_signals;
+use crate::supervisor::signals::{hold_signals, take_pending_stop_signal};
 
 /// The largest number of children that the guard reaps between two checks of the deadline.
 const REAP_BATCH: usize = 256;
@@ -62,6 +63,8 @@ pub(super) struct GuardProcess {
     pub(super) lease: Option<LeaseReleaserOptions>,
     /// Whether the guard logs a kill at the deadline. A suspended supervisor can't know when its command was killed.
     pub(super) logs_kill: bool,
+    /// Whether the guard reports a stop signal that it has received itself.
+    pub(super) reports_signal: bool,
 }
 
 impl HelperProcess for GuardProcess {
@@ -104,6 +107,7 @@ impl HelperProcess for GuardProcess {
         }
         match result.map(|result| result.and(released)) {
             Ok(Ok(())) => return ExitCode::SUCCESS,
+            Ok(Err(error)) if error.is::<TemporaryStartError>() => return ExitCode::from(SHORTAGE_EXIT_CODE),
             Ok(Err(error)) => report(format_args!("the guard has failed: {error:#}")),
             // The panic hook has already printed the message.
             Err(_) => {}
@@ -127,11 +131,11 @@ fn guard_command(
         rustix::thread::set_name(c"elector-guard")?;
         // The guard adopts the command's orphans, so that no descendant can escape.
         rustix::process::set_child_subreaper(Some(getpid())).context("this system has no subreapers")?;
-        open_proc().context("can't open /proc")?;
+        open_proc().context("can't open /proc").map_err(TemporaryStartError::recognise)?;
     }
 
     // SIGCHLD makes this socket readable, so that one `poll` can wait for both children and messages.
-    let (sigchld, sigchld_writer) = UnixStream::pair()?;
+    let (sigchld, sigchld_writer) = UnixStream::pair().map_err(TemporaryStartError::recognise)?;
     sigchld.set_nonblocking(true)?;
     signal_hook::low_level::pipe::register(SIGCHLD as i32, sigchld_writer)?;
     SigSet::from(SIGCHLD).thread_unblock()?;
@@ -143,8 +147,17 @@ fn guard_command(
     let mut supervisor = SupervisorConnection { socket, received: Vec::new() };
 
     // The command must never run without a deadline, so wait for the first deadline before starting it.
-    let mut deadline = KillDeadline::new(supervisor.read_first_deadline()?)?;
-    let started = processes.start(options, &deadline)?;
+    let first_deadline = supervisor.read_first_deadline()?;
+    let (mut deadline, started) = match processes.start(options, first_deadline) {
+        Ok(started) => started,
+        Err(error) if processes.command.is_some() => return Err(error),
+        Err(error) => {
+            let cause = TemporaryStartError::behind(&error).ok_or(error)?;
+            processes.kill(|_| {});
+            supervisor.send(FromGuard::NotStarted(cause));
+            return Ok(None);
+        }
+    };
     if options.setup.is_parked {
         // Close the guard's copy of the shim's stdin, so that the start message fails to send if the shim is dead.
         dup2_stdin(&sigchld)?;
@@ -155,7 +168,7 @@ fn guard_command(
     // needs a privilege, so a failure is ignored.
     _ = setpriority_process(None, -20);
 
-    processes.watch(&mut supervisor, &mut deadline, &sigchld)?;
+    processes.watch(options, &mut supervisor, &mut deadline, &sigchld)?;
     let ran_until_deadline = processes.command.is_some() && deadline.has_passed();
     processes.kill(|status| supervisor.send(exit_message(status, false)));
 
@@ -190,8 +203,10 @@ enum RemainingProcesses {
 }
 
 impl GuardedProcesses {
-    /// Starts the command, and returns the message that reports the start.
-    fn start(&mut self, options: &GuardProcess, deadline: &KillDeadline) -> anyhow::Result<FromGuard> {
+    /// Starts the command. Returns its deadline, and the message that reports the start.
+    fn start(&mut self, options: &GuardProcess, kill_at: Duration) -> anyhow::Result<(KillDeadline, FromGuard)> {
+        let deadline = KillDeadline::new(kill_at)?;
+
         let mut shared_group = None;
         match options.job {
             Some(job) if job.is_shared => shared_group = Pid::from_raw(job.group),
@@ -204,7 +219,7 @@ impl GuardedProcesses {
             None => {}
         }
 
-        ensure!(!deadline.has_passed(), "the lease ran out before the command could start");
+        ensure!(!deadline.has_passed(), TemporaryStartError::DeadlinePassed);
         let shim = ExecShim { guard: getpid().as_raw_nonzero().get(), setup: options.setup.clone() };
 
         // Without the terminal there is no group to join, and the command becomes the leader of a new group.
@@ -219,12 +234,14 @@ impl GuardedProcesses {
         leave_session(group)?;
         // Ctrl-Z may have stopped the command before its group was orphaned.
         SignalTarget::Process(command).send_or_report(Signal::CONT);
-        Ok(FromGuard::Started { pid: command.as_raw_nonzero().get(), group: group.as_raw_nonzero().get() })
+        let started = FromGuard::Started { pid: command.as_raw_nonzero().get(), group: group.as_raw_nonzero().get() };
+        Ok((deadline, started))
     }
 
     /// Reaps children and handles the supervisor's messages, until no process is left or all must be killed.
     fn watch(
         &mut self,
+        options: &GuardProcess,
         supervisor: &mut SupervisorConnection,
         deadline: &mut KillDeadline,
         sigchld: &UnixStream,
@@ -247,6 +264,7 @@ impl GuardedProcesses {
             // Check the deadline before reading messages, so that a flood of messages can't delay the kill.
             if deadline.has_passed() {
                 self.freeze();
+                self.report_deadline(supervisor, sigchld);
                 break;
             }
             let may_keep_running = supervisor.handle_messages(deadline, self)?;
@@ -268,7 +286,11 @@ impl GuardedProcesses {
                 }
             }
 
-            // Report keys before the exit, because the supervisor must know whether Ctrl-C has ended the command.
+            // Report signals and keys before the exit, because the supervisor must know what has ended the command.
+            let has_work_ended = command_status.is_some() || remaining == RemainingProcesses::Nothing;
+            if has_work_ended && options.reports_signal && take_pending_stop_signal()? {
+                supervisor.send(FromGuard::Signalled);
+            }
             for signal in self.keys.read() {
                 supervisor.send(FromGuard::Key(signal));
             }
@@ -277,6 +299,20 @@ impl GuardedProcesses {
             }
         }
         Ok(())
+    }
+
+    /// Tells the supervisor whether the deadline cuts any work. A guard that has got no CPU time may find that the
+    /// command has long since exited by itself.
+    fn report_deadline(&mut self, supervisor: &mut SupervisorConnection, sigchld: &UnixStream) {
+        let mut command_status = None;
+        let has_rest = self.reap(sigchld, &mut command_status) != RemainingProcesses::Nothing;
+
+        if let Some(status) = command_status {
+            supervisor.send(exit_message(status, has_rest));
+        }
+        if has_rest {
+            supervisor.send(FromGuard::DeadlinePassed);
+        }
     }
 
     /// Asks the group leader to exit after the command has ended, and waits for it. A leader that was killed instead

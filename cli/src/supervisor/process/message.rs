@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::start_error::TemporaryStartError;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
@@ -27,6 +29,12 @@ pub(super) enum FromGuard {
         pid: i32,
         group: i32,
     },
+    /// The command was not started, and this guard will not start it.
+    NotStarted(TemporaryStartError),
+    /// The guard has received a stop signal, so the command's processes have probably received one too.
+    Signalled,
+    /// The deadline has passed, and the guard kills the processes that are left.
+    DeadlinePassed,
     /// This group of the command is empty, so the kernel may reuse its id. Other processes of the command are left.
     GroupEnded(i32),
     /// The terminal has sent this signal to the command's group.

@@ -7,6 +7,7 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
     use rustix::process::{getpid, set_child_subreaper};
 
     use super::guard_kind::GuardKind;
+    use super::start_error::TemporaryStartError;
 
     // If `/proc` shows another PID namespace, its process ids mean other processes than the guard would signal.
     let is_own_proc =
@@ -17,6 +18,9 @@ pub(crate) fn check_system() -> anyhow::Result<()> {
     }
 
     let refused_call = |call: &str, error: std::io::Error| {
+        if let Some(shortage) = TemporaryStartError::of_call(&error) {
+            return shortage.into();
+        }
         anyhow!(
             "the kernel or a sandbox refuses {call}, which the guard process needs: {error}. Permit that call, or add \
              --portable-guard, which stops only the command's process group"

@@ -57,7 +57,7 @@ impl HelperProcess for TerminalGroupLeader {
 }
 
 /// Whether Ctrl-C at the terminal reaches this process.
-fn is_in_foreground() -> bool {
+pub(crate) fn is_in_foreground() -> bool {
     foreground_group().is_some_and(|group| getpgid(None) == Ok(group))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,11 +31,13 @@ use super::helper_process::HelperProcess;
 use super::message::{FromGuard, StartMessage, ToGuard, encode_line};
 use super::release::{ReleaseOnCrash, TreeRegistration};
 use super::requirements::check_system;
+use super::send_signal::SignalTarget;
 use super::shim::{CommandSetup, prefixed_variable, word_variable};
+use super::start_error::{SHORTAGE_EXIT_CODE, TemporaryStartError};
 use super::terminal::{ForegroundJob, take_terminal_back, take_terminal_from};
 use crate::supervisor::clock::boot_time;
 use crate::supervisor::command_line::{CommandKind, CommandLine};
-use crate::supervisor::decide::CommandEvent;
+use crate::supervisor::decide::{CommandEvent, Leftover};
 
 /// How long the guard may take to start.
 const GUARD_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,8 +45,6 @@ const GUARD_START_TIMEOUT: Duration = Duration::from_secs(10);
 const GUARD_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a message to the guard may wait for room in the socket. After that, the guard counts as unresponsive.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// The largest number of processes that a log message lists.
-const MAX_LISTED_PROCESSES: usize = 10;
 
 /// A command and its descendants, which run under a guard.
 ///
@@ -73,6 +73,10 @@ pub(crate) struct ProcessTree {
     earlier_children: BTreeSet<i32>,
     /// The thread that runs the [`FallbackCleanup`]. It is stored so that [`next`](Self::next) is cancel safe.
     cleanup: Option<JoinHandle<()>>,
+    /// Whether [`next`](Self::next) has reported that the guard ended before its processes.
+    has_reported_lost_guard: bool,
+    /// Why the guard has not started the command.
+    start_error: Option<TemporaryStartError>,
     /// Set once the guard has reported that all processes are dead. The supervisor waits until then for its exit.
     guard_exit_deadline: Option<Instant>,
     /// The foreground job whose terminal the command has taken over, or shares.
@@ -109,6 +113,7 @@ impl ProcessTree {
             lease: registration.as_deref().map(TreeRegistration::options),
             logs_kill: matches!(command.kind, CommandKind::Main | CommandKind::Shard | CommandKind::Job)
                 && !command.is_parked,
+            reports_signal: command.kind == CommandKind::Job,
         };
         let (guard, mut stream) = spawn_guard(&guard, command, pipes).context("can't start the guard")?;
 
@@ -118,7 +123,7 @@ impl ProcessTree {
             open_files.extend(registration.files());
         }
         let greeted = tokio::time::timeout(GUARD_START_TIMEOUT, greet_guard(&mut stream, &open_files)).await;
-        if let Err(error) = greeted.context("the guard did not start in time")? {
+        if let Err(error) = greeted.map_err(|_| TemporaryStartError::GuardLate)? {
             return Err(explain_failed_start(&guard, error).await);
         }
         if let Some(registration) = &registration {
@@ -148,6 +153,8 @@ impl ProcessTree {
             _input_writer: input_writer,
             earlier_children,
             cleanup: None,
+            has_reported_lost_guard: false,
+            start_error: None,
             guard_exit_deadline: None,
             job,
         };
@@ -218,18 +225,21 @@ impl ProcessTree {
         }
     }
 
-    /// Lists the living processes for the log, as in "gzip (4711), tee (4712)".
-    pub(crate) async fn describe_processes(&self) -> String {
+    /// Lists the living processes. If they can't be listed, the list has one process without a name or an id.
+    pub(crate) async fn leftovers(&self) -> Vec<Leftover> {
         #[cfg(target_os = "linux")]
-        let mut names = super::descendants::describe_tree(self.guard.pid(), &self.groups);
+        let leftovers = super::descendants::list_leftovers(self.guard.pid(), &self.groups);
         #[cfg(not(target_os = "linux"))]
-        let mut names = super::group::describe_members(&self.groups).await.unwrap_or_default();
+        let leftovers = super::group::list_members(&self.groups).await.unwrap_or_else(|| vec![Leftover::default()]);
+        leftovers
+    }
 
-        if names.len() > MAX_LISTED_PROCESSES {
-            let others = names.split_off(MAX_LISTED_PROCESSES);
-            names.push(format!("and {} more", others.len()));
+    /// Sends SIGTERM to one of the [`leftovers`](Self::leftovers). Call it right after listing them, because the kernel
+    /// may reuse the id of a process that has exited.
+    pub(crate) fn terminate(leftover: &Leftover) {
+        if let Some(pid) = Pid::from_raw(leftover.pid) {
+            SignalTarget::Process(pid).send_or_report(Signal::TERM);
         }
-        if names.is_empty() { "their names are unknown".to_owned() } else { names.join(", ") }
     }
 
     /// Ends a guard that does not respond, and its command.
@@ -261,7 +271,8 @@ impl ProcessTree {
         matches!(sent, Ok(Ok(())))
     }
 
-    /// Waits for the next event of the command. [`CommandEvent::AllDead`] is the last one.
+    /// Waits for the next event of the command. [`CommandEvent::AllDead`] is the last one, unless the guard reports a
+    /// [`TemporaryStartError`].
     ///
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> anyhow::Result<CommandEvent> {
@@ -272,6 +283,10 @@ impl ProcessTree {
 
             // If the socket closes before `AllDead`, the guard has failed and may have left processes behind.
             let Some(message) = self.messages.next_line().await.unwrap_or_default() else {
+                if !std::mem::replace(&mut self.has_reported_lost_guard, true) {
+                    self.start_cleanup();
+                    return Ok(CommandEvent::KilledByGuard);
+                }
                 self.start_cleanup().await?;
                 return Ok(CommandEvent::AllDead);
             };
@@ -280,6 +295,12 @@ impl ProcessTree {
                     self.record_groups(pid, group);
                     return Ok(CommandEvent::Started { pid, has_terminal: self.job.is_some() });
                 }
+                FromGuard::NotStarted(error) => {
+                    self.start_error = Some(error);
+                    self.guard_exit_deadline = Some(Instant::now() + GUARD_EXIT_TIMEOUT);
+                }
+                FromGuard::Signalled => return Ok(CommandEvent::SignalledDirectly),
+                FromGuard::DeadlinePassed => return Ok(CommandEvent::KilledByGuard),
                 FromGuard::GroupEnded(ended) => self.groups.retain(|group| group.as_raw_nonzero().get() != ended),
                 FromGuard::Key(signal) => return Ok(CommandEvent::Key(signal)),
                 FromGuard::Exited { code, is_by_signal, has_rest } => {
@@ -291,7 +312,10 @@ impl ProcessTree {
 
         // The guard now removes the term's files. The wait is limited, so that a hung mount can't delay the release.
         _ = timeout_at(exit_deadline, self.guard.ended()).await;
-        Ok(CommandEvent::AllDead)
+        match self.start_error {
+            Some(error) => Err(error.into()),
+            None => Ok(CommandEvent::AllDead),
+        }
     }
 
     fn record_groups(&mut self, command: i32, start_group: i32) {
@@ -408,7 +432,13 @@ fn spawn_guard(
 async fn explain_failed_start(guard: &GuardHandle, error: std::io::Error) -> anyhow::Error {
     _ = tokio::time::timeout(GUARD_EXIT_TIMEOUT, guard.ended()).await;
     match guard.exit_status() {
+        // The kernel sends SIGKILL when it lacks memory.
+        Some(status)
+            if status.code() == Some(SHORTAGE_EXIT_CODE.into()) || status.signal() == Some(Signal::KILL.as_raw()) =>
+        {
+            TemporaryStartError::GuardEnded.into()
+        }
         Some(status) => anyhow!("the guard has ended before it could start the command: {status}"),
-        None => anyhow!("can't pass the command's stdin to the guard: {error}"),
+        None => anyhow::Error::new(error).context("can't pass the command's stdin to the guard"),
     }
 }

@@ -218,6 +218,15 @@ pub(super) const DIFFERENT: &[Difference] = &[
         lock_shows: "tidy",
     },
     Difference {
+        listed_as: "Background work must finish",
+        script: job("echo saved > >(sleep 4; cat > work.out)", "next 0")
+            .like_flock()
+            .with_options("--stop-timeout 100ms")
+            .only(&[Prompt])
+            .with_both_guards(),
+        lock_shows: "next 125",
+    },
+    Difference {
         listed_as: "`sudo` gains no privileges",
         script: call("WRAP grep NoNewPrivs /proc/self/status", "NoNewPrivs:\t0"),
         lock_shows: "NoNewPrivs:\t1",
