@@ -43,7 +43,7 @@ use commands::{
     Command, Options, cron, doctor, history, jobs, list, lock, manual, operate, run, serve, shards, status, table, ui,
     usage, watch,
 };
-use output::{LogFormat, LogOptions, LogWriter, Output, TextLogFormatter};
+use output::{LogFormat, LogOptions, LogWriter, Output, TextLogFormatter, finish_log};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -59,6 +59,10 @@ const THREAD_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long a query may keep running after a stop signal, in case the query handles the signal itself.
 const SIGNAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// How long the exit of this program waits for a reader of the log that takes nothing.
+const LOG_PATIENCE: Duration = Duration::from_secs(1);
+/// The same wait after an error, whose message is the last line of the log.
+const LOG_PATIENCE_AFTER_ERROR: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
     supervisor::run_helper_process().unwrap_or_else(run_subcommand)
@@ -111,7 +115,7 @@ fn run_subcommand() -> ExitCode {
 
     let cannot_run = result.as_ref().err().and_then(|error| error.downcast_ref());
     let error_code = cannot_run.map_or(exit::FAILED, supervisor::CannotRun::exit_code);
-    let code = output.finish(result, error_code);
+    let code = finish(output, result, error_code);
     supervisor::die_if_interrupted(code);
     ExitCode::from(code)
 }
@@ -124,7 +128,15 @@ fn run_query(output: Output, work: impl Future<Output = anyhow::Result<u8>>) -> 
         Ok(runtime) => runtime.block_on(until_signal(work)),
         Err(error) => Err(error.into()),
     };
-    ExitCode::from(output.finish(result, exit::UNKNOWN))
+    ExitCode::from(finish(output, result, exit::UNKNOWN))
+}
+
+/// Prints a subcommand's error and the rest of the log, and returns the exit code.
+fn finish(output: Output, result: anyhow::Result<u8>, error_code: u8) -> u8 {
+    let patience = if result.is_err() { LOG_PATIENCE_AFTER_ERROR } else { LOG_PATIENCE };
+    let code = output.finish(result, error_code);
+    finish_log(patience);
+    code
 }
 
 /// Runs `work` until it finishes or a stop signal arrives. Only PID 1 needs a signal handler for this, because the
@@ -158,9 +170,8 @@ fn run_service<T>(
     tasks: RemainingTasks,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let log_writer = LogWriter::start()?;
     let subscriber =
-        tracing_subscriber::fmt().with_writer(log_writer.clone()).with_max_level(log.level(default_verbosity));
+        tracing_subscriber::fmt().with_writer(LogWriter::start()?).with_max_level(log.level(default_verbosity));
     // The subscriber would print its own errors with `eprintln!`, which panics if stderr is a closed pipe.
     let subscriber = subscriber.log_internal_errors(false).with_ansi(false);
     match log.log_format {
@@ -193,6 +204,5 @@ fn run_service<T>(
         RemainingTasks::Drop => runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT),
         RemainingTasks::Keep => std::mem::forget(runtime),
     }
-    log_writer.finish();
     result
 }

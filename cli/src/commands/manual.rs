@@ -1,6 +1,5 @@
 //! `completions` and `man`: generate shell completions and manual pages from the command-line definition.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -9,6 +8,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use super::usage::{HelpEntry, PROGRAM, example, exit_codes, variables, verb_of, with_usages};
+use crate::output::print_bytes;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ManualCommand {
@@ -26,13 +26,13 @@ pub(crate) fn run(manual: ManualCommand, command: Command) -> anyhow::Result<u8>
     match manual {
         ManualCommand::Completions { shell } => {
             let script = completions(shell, command)?;
-            std::io::stdout().write_all(script.as_bytes())?;
+            print_bytes(script.as_bytes())?;
         }
         ManualCommand::Man { write_to } => {
             let command = with_usages(command.disable_help_subcommand(true));
             match write_to {
                 Some(directory) => write_pages(&command, "", &directory)?,
-                None => std::io::stdout().write_all(render_page(&command, "")?.as_bytes())?,
+                None => print_bytes(render_page(&command, "")?.as_bytes())?,
             }
         }
     }

@@ -6,6 +6,7 @@ use clap::Args;
 
 use crate::connect::StoreOptions;
 use crate::http::{BoundServer, ListenAddress};
+use crate::output::LogWriter;
 use crate::view::{TableOptions, TableView};
 
 #[derive(Debug, Args)]
@@ -22,6 +23,8 @@ pub(crate) struct UiOptions {
 }
 
 pub(crate) async fn run(store: &StoreOptions, options: UiOptions) -> anyhow::Result<u8> {
+    // With the log's queue, a message can't block the server while nobody reads stderr.
+    LogWriter::start()?;
     let listener = BoundServer::bind(&options.listen, options.api_token_file).await?;
     let table = TableView::new(store, &options.table).await?;
     let server = listener.serve_pages(&table.view());

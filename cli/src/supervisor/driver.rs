@@ -25,7 +25,7 @@ use super::decide::{
     RunningCommand, StopPolicy, TermEnd,
 };
 use super::files::FileOptions;
-use super::labeled_output::{OutputLabel, OutputTail, pipes, print_lines};
+use super::labeled_output::{OutputLabel, OutputRoute, OutputTail, pipes, print_lines};
 use super::lease::{Lease, either};
 use super::options::StopOptions;
 use super::process::{ProcessTree, ReleaseOnCrash, TemporaryStartError, check_right_to_kill, check_system};
@@ -34,6 +34,7 @@ use super::spare::SpareProcesses;
 use super::start_queue::{HOOK_STARTS, JOB_STARTS};
 use super::user::User;
 use crate::connect::KILL_MARGIN;
+use crate::output::command_output::{STDERR, STDOUT};
 
 /// Limits how many jobs and shard commands start concurrently. Each spawn copies all open files of this program. If a
 /// thousand commands started together, none would run before the last was spawned, and each spawn would copy the files
@@ -388,8 +389,10 @@ impl Supervisor {
         let run = Box::pin(self.execute(lease, start));
         let Some((output, (label, tail))) = output.zip(self.label.as_ref()) else { return run.await };
 
+        let queue_for_stdout = if self.command.kind == CommandKind::Hook { &STDERR } else { &STDOUT };
+        let route = OutputRoute { name: self.name(), label, tail, queues: [queue_for_stdout, &STDERR] };
         let give_up_printing = either(lease.ended(), self.stop.second_signal());
-        print_lines(output, label, tail, give_up_printing, run).await?
+        print_lines(output, route, give_up_printing, run).await?
     }
 
     fn snapshot(&self, lease: &impl Lease) -> LeaseSnapshot {

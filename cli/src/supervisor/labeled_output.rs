@@ -1,31 +1,33 @@
 //! Merges the output of concurrent commands into whole lines, and labels each line with its origin.
 //!
-//! If this program's output is read slowly, only the command blocks. The task that supervises the command never does.
+//! If this program's output is read slowly, only the command blocks. Neither the task that supervises the command nor
+//! the command's result waits for the reader. [`command_output`](crate::output::command_output) has the limits.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::pin::pin;
-use std::sync::{Arc, LazyLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::{join, maybe_done};
 use serde_json::{Map, Value};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Stderr, Stdout};
 use tokio::net::unix::pipe::Receiver;
-use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+
+use crate::output::command_output::{CommandPrinter, CommandProgress, OutputQueue};
 
 /// A line with more bytes than this is split.
 const MAX_LINE_LEN: usize = 16 * 1_024;
+/// A raw line with more bytes than this takes several writes. A pipe holds this much by default.
+const MAX_RAW_LINE_LEN: usize = 64 * 1_024;
 /// Writes to a pipe are atomic up to this size. That keeps lines whole if stdout, stderr and the log share a pipe.
 const PIPE_BUF: usize = 4_096;
-/// How long the printing of a command's remaining output may go on after its lease has ended.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command's remaining output may wait for room in a full queue after its lease has ended.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command's result waits for its output, so that the output usually precedes the log line about the result.
+const ORDER_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum number of lines that [`OutputTail::lines`] returns.
 const TAIL_LINES: usize = 20;
-
-static STDOUT: LazyLock<Mutex<Stdout>> = LazyLock::new(|| Mutex::new(tokio::io::stdout()));
-static STDERR: LazyLock<Mutex<Stderr>> = LazyLock::new(|| Mutex::new(tokio::io::stderr()));
 
 /// How a line of output is marked with the command that has printed it.
 #[derive(Debug, Clone)]
@@ -88,78 +90,114 @@ pub(super) fn pipes() -> io::Result<([PipeReader; 2], [PipeWriter; 2])> {
     Ok(([stdout_reader, stderr_reader], [stdout_writer, stderr_writer]))
 }
 
+/// Where the output of one command goes, and how it is marked.
+pub(super) struct OutputRoute<'a> {
+    /// The command's name in the log.
+    pub(super) name: String,
+    pub(super) label: &'a OutputLabel,
+    pub(super) tail: &'a OutputTail,
+    /// The queues for the command's stdout and stderr.
+    pub(super) queues: [&'static OutputQueue; 2],
+}
+
 /// Awaits `run` while printing the command's output from its [`pipes`]. Returns when `run` is done and all output is
-/// printed. If the printing is blocked, it is abandoned shortly after `ended` completes.
+/// queued. Output that still finds no room shortly after `ended` completes is dropped.
 pub(super) async fn print_lines<F: Future<Output: Send> + Send>(
     [out, err]: [PipeReader; 2],
-    label: &OutputLabel,
-    tail: &OutputTail,
+    route: OutputRoute<'_>,
     ended: impl Future<Output = ()> + Send,
     run: F,
 ) -> io::Result<F::Output> {
-    let dead = CancellationToken::new();
-    let out = copy(Receiver::from_owned_fd(out.into())?, &STDOUT, "stdout", label, tail, &dead);
-    let err = copy(Receiver::from_owned_fd(err.into())?, &STDERR, "stderr", label, tail, &dead);
-    let mut printed = pin!(maybe_done(join(out, err)));
+    let progress = CommandProgress::default();
+    let [out_printer, err_printer] = route.queues.map(|queue| CommandPrinter::new(queue, &route.name, &progress));
+    let out = copy(Receiver::from_owned_fd(out.into())?, out_printer, "stdout", &route, &progress.dead);
+    let err = copy(Receiver::from_owned_fd(err.into())?, err_printer, "stderr", &route, &progress.dead);
+    let mut queued = pin!(maybe_done(join(out, err)));
     let mut run = pin!(run);
 
     let output = tokio::select! { biased;
         output = &mut run => output,
-        () = &mut printed => run.await,
+        () = &mut queued => run.await,
     };
 
-    dead.cancel();
+    progress.dead.cancel();
+    let out_of_time = async {
+        ended.await;
+        sleep(QUEUE_TIMEOUT).await;
+        progress.out_of_time.cancel();
+    };
     tokio::select! { biased;
-        () = printed => {}
-        () = ended.then(|()| tokio::time::sleep(FLUSH_TIMEOUT)) => {}
+        () = &mut queued => {}
+        () = out_of_time => queued.await,
     }
+
+    _ = timeout(ORDER_TIMEOUT, progress.all_written()).await;
     Ok(output)
 }
 
-/// Copies one stream of a command to `target`, until the pipe closes or all of the command's processes are dead.
+/// Copies one stream of a command to `printer`, until the pipe closes or all of the command's processes are dead.
 async fn copy(
-    mut pipe: Receiver,
-    target: &Mutex<impl AsyncWrite + Unpin + Send>,
+    pipe: Receiver,
+    mut printer: CommandPrinter<'_>,
     stream: &str,
-    label: &OutputLabel,
-    tail: &OutputTail,
+    OutputRoute { label, tail, .. }: &OutputRoute<'_>,
     dead: &CancellationToken,
 ) {
+    let is_raw = matches!(label, OutputLabel::Raw);
     let mut text = Vec::new();
     let mut is_last = false;
     while !is_last {
-        text.reserve(PIPE_BUF);
-        is_last = tokio::select! { biased;
-            () = dead.cancelled() => {
-                // Read only the bytes that are in the pipe now. The pipe may never close, for example because `ssh` has
-                // passed it to the process of a shared connection.
-                let available = rustix::io::ioctl_fionread(&pipe).map_or(0, |size| size.try_into().unwrap_or(0));
-                text.reserve(available);
-                _ = rustix::io::read(&pipe, rustix::buffer::spare_capacity(&mut text));
-                true
-            }
-            read = pipe.read_buf(&mut text) => !matches!(read, Ok(1..)),
-        };
-
-        if matches!(label, OutputLabel::Raw) {
-            tail.add(&[&text]);
-            print(target, &std::mem::take(&mut text)).await;
-        }
+        is_last = read_more(&pipe, &mut text, dead).await;
 
         let mut rest = &text[..];
         let mut batch = Vec::new();
-        while let Some((line, after)) = split_first_line(rest, is_last) {
-            tail.add(&[line, b"\n"]);
-            let line = label.format_line(stream, line);
-            if batch.len() + line.len() > PIPE_BUF {
-                print(target, &std::mem::take(&mut batch)).await;
+        while let Some((piece, after)) = if is_raw { split_raw(rest) } else { split_first_line(rest, is_last) } {
+            tail.add(&[piece, if is_raw { b"" } else { b"\n" }]);
+            let printed = label.format_line(stream, piece);
+            if batch.len() + printed.len() > PIPE_BUF {
+                printer.print(std::mem::take(&mut batch)).await;
             }
-            batch.extend(line);
+            batch.extend(printed);
             rest = after;
         }
-        print(target, &batch).await;
+        printer.print(batch).await;
         text.drain(..text.len() - rest.len());
+
+        // A command that floods its pipe must not keep the runtime's only thread from supervising other commands.
+        tokio::task::yield_now().await;
     }
+}
+
+/// Waits for output, and appends all that the pipe has to `text`. Returns `true` if no more will be read.
+async fn read_more(pipe: &Receiver, text: &mut Vec<u8>, dead: &CancellationToken) -> bool {
+    let is_dead = dead.run_until_cancelled(pipe.readable()).await.is_none();
+
+    let available = rustix::io::ioctl_fionread(pipe).map_or(0, |size| size.try_into().unwrap_or(0));
+    text.reserve(available.max(PIPE_BUF));
+    if is_dead {
+        // Read only the bytes that are in the pipe now. The pipe may never close, for example because `ssh` has passed
+        // it to the process of a shared connection.
+        _ = rustix::io::read(pipe, rustix::buffer::spare_capacity(text));
+        return true;
+    }
+
+    match pipe.try_read_buf(text) {
+        Ok(bytes) => bytes == 0,
+        Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+    }
+}
+
+/// Splits `text` into the bytes for one write, and the rest. The bytes end with a line if they can, so that the lines of
+/// concurrent commands do not mix. Raw output does not wait for the end of a line.
+fn split_raw(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    if text.is_empty() {
+        return None;
+    }
+
+    let is_newline = |byte: &u8| *byte == b'\n';
+    let last_that_fits = text[..text.len().min(PIPE_BUF)].iter().rposition(is_newline);
+    let newline = last_that_fits.or_else(|| text.iter().take(MAX_RAW_LINE_LEN).position(is_newline));
+    Some(text.split_at(newline.map_or(text.len().min(MAX_RAW_LINE_LEN), |at| at + 1)))
 }
 
 /// Splits `text` into its first line, without the newline, and the rest. Returns `None` if the line is incomplete.
@@ -174,15 +212,6 @@ fn split_first_line(text: &[u8], is_last: bool) -> Option<(&[u8], &[u8])> {
         }
         None if is_last && !text.is_empty() => Some((text, &[])),
         None => None,
-    }
-}
-
-/// Ignores write errors, so that commands keep running if this program's output is a closed pipe.
-async fn print(target: &Mutex<impl AsyncWrite + Unpin + Send>, lines: &[u8]) {
-    if !lines.is_empty() {
-        let mut target = target.lock().await;
-        _ = target.write_all(lines).await;
-        _ = target.flush().await;
     }
 }
 

@@ -102,8 +102,8 @@ fn killed_guard_ends_only_its_own_run() {
 }
 
 #[test]
-fn reader_that_stands_still_blocks_only_the_command() {
-    let place = place_with_crontab("@every 1s seq 1000000; touch done\n@every 1s echo >> ticks");
+fn reader_that_stands_still_holds_up_no_other_job_and_no_release() {
+    let place = place_with_crontab("@every 1s yes\n@every 1s echo >> ticks");
     let mut command = place.command("cron --name e crontab --drain 0 -q");
     // Nobody reads this pipe, so the output of the first job fills it.
     command.stdout(Stdio::piped());
@@ -114,7 +114,6 @@ fn reader_that_stands_still_blocks_only_the_command() {
 
     assert_eq!(cron.code(), 0);
     assert_eq!(place.state("e"), "released");
-    assert!(!has_file(&place, "done"), "the first job was not blocked");
 }
 
 #[test]
@@ -136,7 +135,7 @@ fn follower_watches_its_file_and_reports_differences() {
     assert_contains(&metrics, RELOAD_FAILED);
     assert_lacks(&metrics, DIFFERS);
 
-    place.write("crontab", "@daily true");
+    place.write("crontab", "@hourly true");
     place.wait_for_line("output", "the leader has another crontab");
     place.wait_for_line("output", "the paused job old is not in the crontab");
     let metrics = server.get("/metrics").body;

@@ -27,6 +27,7 @@ mod once_archive;
 mod run;
 mod settle;
 mod shards;
+mod slow_readers;
 mod stop_requests;
 mod stop_signals;
 mod support;

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::connect::{StoreOptions, configured_region};
-use crate::output::inform;
+use crate::output::{inform, print_bytes};
 
 /// The placeholder for the table's ARN in all policy templates.
 const PLACEHOLDER_ARN: &str = "arn:aws:dynamodb:REGION:ACCOUNT:table/locks";
@@ -146,7 +146,7 @@ pub(super) async fn print(store: &StoreOptions, options: &PolicyOptions) -> anyh
         None => configured_region(store.profile.as_deref()).await,
     };
     let policy = fill_in(options, &store.table, region.as_deref())?;
-    std::io::Write::write_all(&mut std::io::stdout(), policy.as_bytes())?;
+    print_bytes(policy.as_bytes())?;
 
     let placeholders = [
         (region.is_none(), "REGION", "--region"),
