@@ -1,6 +1,7 @@
 //! Exports this process's metrics: to Prometheus through the HTTP server, or to CloudWatch through stderr.
 
 mod per_election_recorder;
+mod recent_jobs;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -12,9 +13,13 @@ use serde_json::Value;
 
 use crate::output;
 use per_election_recorder::PerElectionRecorder;
+pub(crate) use recent_jobs::set_current_jobs;
+use recent_jobs::{JOB_LABEL, is_forgotten};
 
 /// How often metrics are printed in CloudWatch's embedded metric format (EMF). CloudWatch stores one value per minute.
 const EMF_PERIOD: Duration = Duration::from_secs(60);
+/// How long the last print of the metrics waits for a reader of stderr that takes nothing.
+const EMF_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 const EMF_NAMESPACE: &str = "dynamo-elector";
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -68,7 +73,9 @@ impl MetricsOptions {
                 std::thread::Builder::new().name("emf".to_owned()).spawn(move || {
                     loop {
                         std::thread::sleep(EMF_PERIOD);
-                        print_emf(collector);
+                        for line in flush_emf(collector) {
+                            output::print(line);
+                        }
                     }
                 })?;
                 Metrics::Emf(collector)
@@ -108,40 +115,38 @@ impl Drop for Metrics {
     /// Prints the EMF metrics that were recorded since the last periodic print, so that they are not lost at exit.
     fn drop(&mut self) {
         if let Self::Emf(collector) = self {
-            print_emf(collector);
+            output::print_with_timeout(flush_emf(collector), EMF_EXIT_TIMEOUT);
         }
     }
 }
 
-fn print_emf(collector: &Collector) {
+/// Returns the lines to print for the metrics that were recorded since the last call.
+fn flush_emf(collector: &Collector) -> Vec<String> {
     // These totals can be a static, because a process has only one collector.
     static PRINTED_TOTALS: Mutex<BTreeMap<String, f64>> = Mutex::new(BTreeMap::new());
 
     let mut printed_totals = PRINTED_TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
     let mut flushed = Vec::new();
     if collector.flush(&mut flushed).is_err() {
-        return;
+        return Vec::new();
     }
-    let lines = with_capacity_deltas(&flushed, &mut printed_totals);
-    // Unlock before printing, because a write blocks while nobody reads stderr.
-    drop(printed_totals);
-
-    for line in lines.lines() {
-        output::print(line);
-    }
+    with_capacity_deltas(&flushed, &mut printed_totals).lines().map(str::to_owned).collect()
 }
 
 /// Replaces each total of consumed capacity units in the EMF `lines` with its increase since the last print.
 ///
 /// CloudWatch sums the values that it receives, so the collector flushes counters as increases. Capacity units are
 /// fractional and therefore recorded as a gauge, which the collector flushes as a total. `printed_totals` has the
-/// previous total for each set of labels.
+/// previous total for each set of labels. The lines of forgotten jobs are left out, because the collector keeps all series.
 fn with_capacity_deltas(lines: &[u8], printed_totals: &mut BTreeMap<String, f64>) -> String {
     const CAPACITY_METRIC: &str = "leader_election_capacity_units_total";
 
     let documents = serde_json::Deserializer::from_slice(lines).into_iter::<BTreeMap<String, Value>>();
     let mut converted = String::new();
     for mut document in documents.map_while(Result::ok) {
+        if document.get(JOB_LABEL).and_then(Value::as_str).is_some_and(is_forgotten) {
+            continue;
+        }
         if let Some(total) = document.get(CAPACITY_METRIC).and_then(Value::as_f64) {
             let labels = document.values().filter(|value| value.is_string()).map(Value::to_string).collect();
             let previous_total = printed_totals.insert(labels, total).unwrap_or(0.0);

@@ -1,13 +1,16 @@
-//! A Prometheus recorder that can remove all series of an election.
+//! A Prometheus recorder that can remove all series of an election, or of one of its jobs.
 //!
-//! The exporter crate can't remove a series. So each election gets a separate inner recorder, which can be dropped, and
-//! a scrape merges the output of all inner recorders.
+//! The exporter crate can't remove a series. So each election and each job gets a separate inner recorder, which can be
+//! dropped, and a scrape merges the output of all inner recorders.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+use metrics_exporter_prometheus::formatting::write_help_line;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+
+use super::recent_jobs::{JOB_LABEL, is_forgotten};
 
 /// The histogram buckets that the dashboard and the alerts need. `docs/guide.md` lists the same buckets.
 const BUCKETS_SECONDS: &[f64] = &[
@@ -22,11 +25,17 @@ pub(crate) struct PerElectionRecorder(Arc<Mutex<RecorderRegistry>>);
 
 #[derive(Default)]
 struct RecorderRegistry {
-    /// One recorder for each value of the label `name`. The recorder at `None` has the series without that label.
-    by_name: BTreeMap<Option<String>, PrometheusRecorder>,
-    /// The unit and help text of each metric, kept so that recorders that are created later get them too.
-    descriptions: BTreeMap<KeyName, (Option<Unit>, SharedString)>,
+    by_owner: BTreeMap<SeriesOwner, PrometheusRecorder>,
+    /// The help text of each metric. The inner recorders have none, so that a thousand jobs need no thousand copies.
+    descriptions: BTreeMap<KeyName, SharedString>,
     is_wanted: Option<ElectionFilter>,
+}
+
+/// The election and the job to which a series belongs, by its labels.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct SeriesOwner {
+    election: Option<String>,
+    job: Option<String>,
 }
 
 fn new_recorder() -> Result<PrometheusRecorder, BuildError> {
@@ -38,7 +47,7 @@ fn new_recorder() -> Result<PrometheusRecorder, BuildError> {
 impl PerElectionRecorder {
     pub(super) fn install() -> anyhow::Result<Self> {
         let recorder = Self::default();
-        recorder.recorders().by_name.insert(None, new_recorder()?);
+        recorder.recorders().by_owner.insert(SeriesOwner::default(), new_recorder()?);
         metrics::set_global_recorder(recorder.clone()).map_err(|error| anyhow::anyhow!("{error}"))?;
         Ok(recorder)
     }
@@ -56,87 +65,88 @@ impl PerElectionRecorder {
     /// Merges the output of all recorders. Prometheus's text format allows each metric only once, so the series of all
     /// elections are grouped below one `# HELP` and `# TYPE` header.
     pub(super) fn render(&self) -> String {
-        let mut series_by_header = BTreeMap::<String, String>::new();
+        let mut series_by_type_line = BTreeMap::<String, String>::new();
         for handle in &self.prune_and_list() {
             for metric in handle.render().split_terminator("\n\n") {
-                let (header, series): (Vec<_>, Vec<_>) = metric.lines().partition(|line| line.starts_with('#'));
-                let merged = series_by_header.entry(header.join("\n")).or_default();
-                for line in series {
-                    merged.push_str(line);
-                    merged.push('\n');
-                }
+                let Some((type_line, series)) = metric.split_once('\n') else { continue };
+                let merged = series_by_type_line.entry(type_line.to_owned()).or_default();
+                merged.push_str(series);
+                merged.push('\n');
             }
         }
-        series_by_header.iter().flat_map(|(header, series)| [header.as_str(), "\n", series.as_str(), "\n"]).collect()
+
+        let recorders = self.recorders();
+        let mut text = String::new();
+        for (type_line, series) in &series_by_type_line {
+            // The line has the form `# TYPE name kind`.
+            let name = type_line.split(' ').nth(2).unwrap_or_default();
+            if let Some(help) = recorders.descriptions.get(name) {
+                write_help_line(&mut text, name, None, None, help);
+            }
+            text.extend([type_line.as_str(), "\n", series.as_str(), "\n"]);
+        }
+        text
     }
 
     fn recorders(&self) -> MutexGuard<'_, RecorderRegistry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Drops the recorders of elections that are no longer wanted, and returns handles to the remaining recorders.
+    /// Drops the recorders of unwanted elections and of forgotten jobs, and returns handles to the remaining recorders.
     fn prune_and_list(&self) -> Vec<PrometheusHandle> {
         let recorders = self.recorders();
-        let names: Vec<_> = recorders.by_name.keys().flatten().cloned().collect();
+        let owners: Vec<_> = recorders.by_owner.keys().cloned().collect();
         let is_wanted = recorders.is_wanted.clone();
         drop(recorders);
 
         // Call `is_wanted` with the registry unlocked, to avoid a deadlock. The filter takes a second lock, and threads
         // that hold this second lock record metrics, which locks the registry.
-        let unwanted: Vec<_> = match &is_wanted {
-            Some(is_wanted) => names.into_iter().filter(|name| !is_wanted(name)).collect(),
-            None => Vec::new(),
+        let is_unwanted = |owner: &SeriesOwner| {
+            let has_unwanted_election = match (&owner.election, &is_wanted) {
+                (Some(election), Some(is_wanted)) => !is_wanted(election),
+                _ => false,
+            };
+            has_unwanted_election || owner.job.as_deref().is_some_and(is_forgotten)
         };
+        let unwanted: Vec<_> = owners.into_iter().filter(is_unwanted).collect();
 
         let mut recorders = self.recorders();
-        for name in unwanted {
-            recorders.by_name.remove(&Some(name));
+        for owner in &unwanted {
+            recorders.by_owner.remove(owner);
         }
-        recorders.by_name.values().map(PrometheusRecorder::handle).collect()
+        recorders.by_owner.values().map(PrometheusRecorder::handle).collect()
     }
 
-    /// Describes a metric of any kind. `describe_counter` also serves for gauges and histograms, because the exporter
-    /// stores all descriptions in the same way.
-    fn describe(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
-        let mut recorders = self.recorders();
-        if recorders.descriptions.contains_key(&key) {
-            return;
-        }
-
-        for recorder in recorders.by_name.values() {
-            recorder.describe_counter(key.clone(), unit, text.clone());
-        }
-        recorders.descriptions.insert(key, (unit, text));
+    fn describe(&self, key: KeyName, text: SharedString) {
+        self.recorders().descriptions.entry(key).or_insert(text);
     }
 
-    /// Calls `register` with the recorder of the key's election, and creates that recorder if necessary.
+    /// Calls `register` with the recorder of the key's election and job, and creates that recorder if necessary.
     fn register<T>(&self, key: &Key, register: impl FnOnce(&PrometheusRecorder) -> T) -> Option<T> {
-        let name = key.labels().find(|label| label.key() == "name").map(|label| label.value().to_owned());
+        let label = |name| key.labels().find(|label| label.key() == name).map(|label| label.value().to_owned());
+        let owner = SeriesOwner { election: label("name"), job: label(JOB_LABEL) };
         let mut recorders = self.recorders();
-        if let Some(recorder) = recorders.by_name.get(&name) {
+        if let Some(recorder) = recorders.by_owner.get(&owner) {
             return Some(register(recorder));
         }
 
         // `new_recorder` won't fail here, because it has succeeded in `install` with the same settings.
         let recorder = new_recorder().ok()?;
-        for (key, (unit, text)) in &recorders.descriptions {
-            recorder.describe_counter(key.clone(), *unit, text.clone());
-        }
-        Some(register(recorders.by_name.entry(name).or_insert(recorder)))
+        Some(register(recorders.by_owner.entry(owner).or_insert(recorder)))
     }
 }
 
 impl Recorder for PerElectionRecorder {
-    fn describe_counter(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
-        self.describe(key, unit, text);
+    fn describe_counter(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(key, text);
     }
 
-    fn describe_gauge(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
-        self.describe(key, unit, text);
+    fn describe_gauge(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(key, text);
     }
 
-    fn describe_histogram(&self, key: KeyName, unit: Option<Unit>, text: SharedString) {
-        self.describe(key, unit, text);
+    fn describe_histogram(&self, key: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(key, text);
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {

@@ -11,6 +11,7 @@ mod cron_care;
 mod cron_catch_up;
 mod cron_cut_runs;
 mod cron_edits;
+mod cron_growth;
 mod cron_hosts;
 mod cron_outages;
 mod cron_support;

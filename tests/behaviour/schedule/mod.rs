@@ -4,6 +4,7 @@ mod alerts;
 mod catch_up;
 mod drains;
 mod failures;
+mod forgotten_jobs;
 mod hard_limit;
 mod input;
 mod kept_results;
