@@ -258,3 +258,18 @@ fn check_that_cannot_be_killed_has_failed() {
     assert_eq!(place.state("e"), "held");
     assert_eq!(place.lines("starts").len(), 1, "no second check may start");
 }
+
+/// systemd sets `no_new_privs` for a unit with `DynamicUser`, such as the one in `packaging/`.
+#[test]
+fn option_that_can_give_no_privileges_gets_a_warning() {
+    let place = Place::new();
+    place.install();
+    let log_of = |options: &str| {
+        let mut lock = start(&place, "setpriv --no-new-privs", &format!("lock e {options} -- true"));
+        assert_eq!(lock.code(), 0);
+        place.lines("output").concat()
+    };
+
+    assert_contains(log_of("--allow-new-privileges"), "DynamicUser=no");
+    assert_lacks(log_of(""), "privileges");
+}

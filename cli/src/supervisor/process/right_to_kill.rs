@@ -22,6 +22,17 @@ use tracing::Level;
 pub(crate) fn check_right_to_kill(allow_new_privileges: bool) -> anyhow::Result<()> {
     static WARNING: Once = Once::new();
 
+    let is_denied_new_privileges = no_new_privs() == Ok(true);
+    if allow_new_privileges && is_denied_new_privileges {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "--allow-new-privileges has no effect, because this process was started with no_new_privs. Under \
+                 systemd, add a drop-in with the lines `[Service]`, `DynamicUser=no`, `User=NAME` and \
+                 `NoNewPrivileges=no`. In a container, allow privilege escalation"
+            );
+        });
+    }
+
     let capabilities = capabilities(None).context("can't read the capabilities of this process")?;
     if capabilities.effective.contains(CapabilitySet::KILL) {
         return Ok(());
@@ -32,7 +43,7 @@ pub(crate) fn check_right_to_kill(allow_new_privileges: bool) -> anyhow::Result<
          but not CAP_KILL; add CAP_KILL (in Docker, --cap-add KILL), or drop CAP_SETUID"
     );
 
-    let may_gain_privileges = allow_new_privileges && no_new_privs() != Ok(true);
+    let may_gain_privileges = allow_new_privileges && !is_denied_new_privileges;
     // Warn only at log level INFO, which `lock --try` does not use. Otherwise cron would mail the warning at each run.
     if may_gain_privileges && tracing::enabled!(Level::INFO) {
         WARNING.call_once(|| {
