@@ -29,7 +29,7 @@ def running(words: list[str], times: str, jobs: int) -> Iterator[tuple[int, Path
     """Yields the process id, and the file in which each command notes its time."""
     with tempfile.TemporaryDirectory() as name, open(Path(name, "log"), "w") as log:
         lines = (f"{times} date +\\%s.\\%N >> starts # {job}\n" for job in range(jobs))
-        Path(name, "crontab").write_text("".join(lines))
+        Path(name, "crontab").write_text("CRON_TZ=UTC\n" + "".join(lines))
         with subprocess.Popen([*words, "crontab"], cwd=name, stdout=log, stderr=log) as process:
             try:
                 yield process.pid, Path(name, "starts")

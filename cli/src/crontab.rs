@@ -2,7 +2,7 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which jobs and errors does a file contain? | [`parse`], with [`time_fields`] and [`options`] |
+//! | Which jobs and errors does a file contain? | [`parse`], with [`time_fields`], [`options`] and [`shell_syntax`] |
 //! | Which types hold the parsed file? | [`content`] |
 //! | Can this machine read the file, and run its jobs? | [`file`](mod@file) |
 //! | Which time zone might the file's author have expected? | [`time_zones`] |
@@ -16,13 +16,14 @@
 //! variables, and a line at most 64 KiB. With a user column, each command gets its user's groups, `HOME`, `USER` and
 //! `LOGNAME`.
 //!
-//! A job's default name is that of its executable plus eight hex digits of the command's SHA-256. The table stores no
-//! command, so only the log line `job defined` shows the command of each name.
+//! A job's default name is that of its executable plus eight hex digits of the command's SHA-256. A command may
+//! contain a secret, so neither the table nor the log has it. Only `--dry-run` shows the command of each name.
 
 mod content;
 mod file;
 mod options;
 mod parse;
+mod shell_syntax;
 #[cfg(test)]
 mod tests;
 mod time_fields;

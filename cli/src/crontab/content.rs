@@ -7,7 +7,6 @@ use dynamo_elector::schedule::Job;
 use serde::Serialize;
 
 use super::options::JobOptions;
-use super::time_zones;
 use crate::supervisor::User;
 
 #[derive(Debug, Default)]
@@ -17,7 +16,7 @@ pub(crate) struct Crontab {
     pub(super) variables: Vec<(String, String)>,
     /// The users that the user column names, as looked up on this machine.
     pub(crate) users: BTreeMap<String, User>,
-    /// The line of the first job that runs in UTC only because no `CRON_TZ` precedes it.
+    /// The line of the first job whose times depend on the zone, and default to UTC because no `CRON_TZ` precedes it.
     pub(super) first_line_without_zone: Option<usize>,
     /// A hash of the jobs and variables. Comments and layout do not affect the hash.
     pub(crate) digest: String,
@@ -58,23 +57,6 @@ pub(crate) struct Diagnostic {
 impl Crontab {
     pub(super) fn refused(message: String) -> Self {
         Self { errors: vec![Diagnostic { line: None, message }], ..Self::default() }
-    }
-
-    /// Warns if a job defaults to UTC although this machine uses another `zone`, because other crons would follow the
-    /// machine's zone. `source` names the variable or file that sets the zone.
-    pub(super) fn warn_of_zone(&mut self, source: &str, zone: &str) {
-        let Some(line) = self.first_line_without_zone else { return };
-        if time_zones::is_utc(zone) {
-            return;
-        }
-
-        let zone = time_zones::without_path(zone);
-        let known = time_zones::iana_name(zone).unwrap_or_else(|| "Area/City".to_owned());
-        let why = format!(
-            "the times are UTC, although {source} is {zone:.80}: write CRON_TZ={known} above this line for a local \
-             time, or CRON_TZ=UTC"
-        );
-        self.warnings.push(Diagnostic::at(line, why));
     }
 
     pub(crate) fn variables(&self, entry: &CrontabEntry) -> &[(String, String)] {

@@ -1,4 +1,5 @@
-//! Reads a crontab file, and checks that its shells and users exist on this machine. Both steps may block.
+//! Reads a crontab file, and checks it against this machine's shells, users, variables and time zone. Both steps may
+//! block.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,11 +11,30 @@ use clap::Args;
 use super::content::{Crontab, CrontabEntry, Diagnostic};
 use super::options::JobOptions;
 use super::parse::parse;
+use super::shell_syntax;
 use super::time_fields::first_word;
-use super::time_zones;
+use super::time_zones::CompetingZone;
 use crate::supervisor::{Shell, User, is_program};
 
 const MAX_SIZE: usize = 1 << 20;
+/// The variables that every job gets from this program or from its shell, whatever it inherits.
+const OWN_VARIABLES: [&str; 15] = [
+    "HOME",
+    "USER",
+    "LOGNAME",
+    "JOB_NAME",
+    "JOB_RUN_ID",
+    "JOB_SCHEDULED_AT",
+    "JOB_ATTEMPT",
+    "ELECTION_NAME",
+    "ELECTION_OWNER",
+    "ELECTION_FENCING_TOKEN",
+    "ELECTION_TOKEN_FILE",
+    "PWD",
+    "OLDPWD",
+    "SHLVL",
+    "_",
+];
 
 /// A file, and how it is read.
 #[derive(Debug, Clone, Args)]
@@ -25,6 +45,10 @@ pub(crate) struct CrontabFile {
     /// Each job has a user before its command, as in /etc/crontab and /etc/cron.d.
     #[arg(long)]
     user_column: bool,
+    /// Lets the jobs of other users inherit this variable. They otherwise inherit only PATH, TZ, LANG, LANGUAGE, LC_*,
+    /// AWS_REGION, AWS_DEFAULT_REGION and DYNAMO_ELECTOR_*. Repeat the option, or separate names with commas.
+    #[arg(long, value_name = "NAME", requires = "user_column", value_delimiter = ',', value_parser = variable_name)]
+    pass_env: Vec<String>,
     #[command(flatten)]
     defaults: JobOptions,
 }
@@ -32,8 +56,15 @@ pub(crate) struct CrontabFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoadMode {
     Run,
-    /// A missing shell or user is only a warning, because the file may be meant for another machine.
+    /// What depends on this machine is only a warning, because the file may be meant for another machine.
     DryRun,
+}
+
+fn variable_name(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.contains(['=', '*', ' ']) {
+        return Err("write the whole name of a variable, without a value");
+    }
+    Ok(text.to_owned())
 }
 
 impl CrontabFile {
@@ -46,28 +77,32 @@ impl CrontabFile {
         }
     }
 
-    /// Like [`load`](Self::load), but also warns if jobs default to UTC while this process has another time zone.
-    pub(crate) fn load_with_zone_warning(&self, content: &Result<Vec<u8>, String>, mode: LoadMode) -> Crontab {
-        let mut crontab = self.load(content, mode);
-        if let Some((source, zone)) = time_zones::of_process() {
-            crontab.warn_of_zone(source, &zone);
-        }
-        crontab
+    /// Parses `content`, which is the result of [`read`](Self::read), and checks it against this machine.
+    pub(crate) fn load(&self, content: &Result<Vec<u8>, String>, mode: LoadMode) -> Crontab {
+        self.load_in_zone(content, mode, CompetingZone::of_process())
     }
 
-    /// Parses `content`, which is the result of [`read`](Self::read), and checks each job's shell and user.
-    pub(super) fn load(&self, content: &Result<Vec<u8>, String>, mode: LoadMode) -> Crontab {
+    pub(super) fn load_in_zone(
+        &self,
+        content: &Result<Vec<u8>, String>,
+        mode: LoadMode,
+        process_zone: Option<CompetingZone>,
+    ) -> Crontab {
         let mut crontab = match content {
             Ok(bytes) => parse(bytes, self.user_column, self.defaults),
             Err(why) => return Crontab::refused(why.clone()),
         };
 
+        let mut of_machine = Vec::new();
+        if let Some((line, zone)) = crontab.first_line_without_zone.zip(process_zone) {
+            of_machine.push(Diagnostic::at(line, zone.ambiguity()));
+        }
+
         // Users are cached, because each lookup may query a directory server.
         let mut users = BTreeMap::new();
-        let mut missing = Vec::new();
         for entry in &crontab.entries {
             if let Err(error) = crontab.shell(entry) {
-                missing.push(Diagnostic::at(entry.line, format!("{error:#}; check SHELL")));
+                of_machine.push(Diagnostic::at(entry.line, format!("{error:#}; check SHELL")));
             }
 
             // Without `--user-column`, a first word that is no program is looked up too, because it may be a user.
@@ -78,15 +113,18 @@ impl CrontabFile {
                 continue;
             }
 
-            let user = users.entry(name).or_insert_with(|| User::find(name));
+            let user = users.entry(name).or_insert_with(|| User::find(name, &self.pass_env));
             match (user, self.user_column) {
                 (Ok(user), true) => {
                     if let Err(why) = user.check() {
-                        missing.push(Diagnostic::at(entry.line, why));
+                        of_machine.push(Diagnostic::at(entry.line, why));
+                    }
+                    if let Err(why) = crontab.check_expansions(entry, user) {
+                        of_machine.push(Diagnostic::at(entry.line, why));
                     }
                     crontab.users.insert(name.to_owned(), user.clone());
                 }
-                (Err(why), true) => missing.push(Diagnostic::at(entry.line, why.clone())),
+                (Err(why), true) => of_machine.push(Diagnostic::at(entry.line, why.clone())),
                 (Ok(_), false) => {
                     let why = format!("{name} is a user, not a program: add --user-column, or remove the word");
                     crontab.errors.push(Diagnostic::at(entry.line, why));
@@ -96,8 +134,8 @@ impl CrontabFile {
         }
 
         match mode {
-            LoadMode::Run => crontab.errors.extend(missing),
-            LoadMode::DryRun => crontab.warnings.extend(missing),
+            LoadMode::Run => crontab.errors.extend(of_machine),
+            LoadMode::DryRun => crontab.warnings.extend(of_machine),
         }
         crontab.errors.sort_by_key(|finding| finding.line);
         crontab.warnings.sort_by_key(|finding| finding.line);
@@ -108,5 +146,26 @@ impl CrontabFile {
 impl Crontab {
     pub(crate) fn shell(&self, entry: &CrontabEntry) -> anyhow::Result<Shell> {
         Shell::find(self.variable(entry, "SHELL"), self.variable(entry, "PATH"))
+    }
+
+    /// Refuses a command that expands a variable of this process which its user does not inherit. The command would
+    /// run with an empty value, as in `rm -r "$CACHE/"`.
+    fn check_expansions(&self, entry: &CrontabEntry, user: &User) -> Result<(), String> {
+        let is_withheld = |name: &&str| {
+            std::env::var_os(name).is_some()
+                && !user.inherits(name.as_ref())
+                && !OWN_VARIABLES.contains(name)
+                && self.variables(entry).iter().all(|(assigned, _)| assigned != name)
+        };
+        let withheld: Vec<&str> = shell_syntax::scan(&entry.command).expanded.into_iter().filter(is_withheld).collect();
+        if withheld.is_empty() {
+            return Ok(());
+        }
+
+        let names = withheld.join(",");
+        Err(format!(
+            "the command expands {names}, which another user's job does not inherit: set a value above this line, or \
+             add --pass-env {names}"
+        ))
     }
 }

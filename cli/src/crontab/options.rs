@@ -12,6 +12,8 @@ use humantime::format_duration;
 const MAX_CATCH_UP: usize = 10_000;
 /// The limit on concurrent runs of one job. A limit is needed because the job's record lists each run.
 const MAX_OVERLAP: usize = 100;
+/// The keys of a `#:` line.
+const KEYS: [&str; 7] = ["name", "delivery", "overlap", "catch-up", "timeout", "retry", "background"];
 
 #[derive(Debug, Clone, Copy, Args)]
 #[command(next_help_heading = "Defaults of jobs, which a line such as `#: timeout=5m` overrides")]
@@ -56,8 +58,7 @@ impl JobOptions {
             "retry" => self.retry = retry(value)?,
             "background" => self.background = background(value)?,
             _ => {
-                let keys = "name, delivery, overlap, catch-up, timeout, retry or background";
-                return Err(format!("there is no such key; use {keys}"));
+                return Err(format!("a key is unknown; use one of {}", KEYS.join(", ")));
             }
         }
         Ok(())
@@ -108,6 +109,11 @@ fn with_duration(choice: &str, duration: Duration) -> String {
 /// Normalizes the spelling of a key or choice, so that `Catch_Up` becomes `catch-up`.
 pub(super) fn normalize(word: &str) -> String {
     word.trim().to_ascii_lowercase().replace('_', "-")
+}
+
+/// Whether `word` has the form `key=value`, with a known key.
+pub(super) fn is_option(word: &str) -> bool {
+    word.split_once('=').is_some_and(|(key, _)| KEYS.contains(&normalize(key).as_str()))
 }
 
 /// Parses a duration case-insensitively, so that `30M` means minutes and not months.

@@ -8,6 +8,8 @@ use jiff::Timestamp;
 
 use super::content::{Crontab, CrontabEntry, Diagnostic};
 use super::file::{CrontabFile, LoadMode};
+use super::shell_syntax;
+use super::time_zones::CompetingZone;
 
 fn file(flags: &[&str]) -> CrontabFile {
     let command = CrontabFile::augment_args(clap::Command::new("cron"));
@@ -15,7 +17,7 @@ fn file(flags: &[&str]) -> CrontabFile {
 }
 
 fn load(flags: &[&str], text: impl AsRef<[u8]>) -> Crontab {
-    file(flags).load(&Ok(text.as_ref().to_vec()), LoadMode::Run)
+    file(flags).load_in_zone(&Ok(text.as_ref().to_vec()), LoadMode::Run, None)
 }
 
 #[track_caller]
@@ -64,7 +66,7 @@ fn schedules_yield_the_expected_times() {
         ("0 0 9 * 1 1#2,5L 2027", "11T09:00 29T09:00"),
         ("CRON_TZ=europe/berlin\n0 2 * * *", "01T01:00 02T01:00 03T01:00"),
         ("CRON_TZ=Asia/Tokyo\nCRON_TZ=\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
-        ("TZ=Asia/Tokyo\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
+        ("TZ=Asia/Tokyo\nCRON_TZ=UTC\n0 2 * * *", "01T02:00 02T02:00 03T02:00"),
     ] {
         let entry = &valid(&format!("{times} x")).entries[0];
         assert_eq!(next_times(entry), expected, "{times}");
@@ -93,14 +95,13 @@ fn variables_apply_to_the_lines_below() {
 fn lines_with_surprising_effects_get_a_warning() {
     for (text, line, remedy) in [
         ("PATH=$PATH:/x", 1, "not expanded"),
-        ("TZ=Asia/Tokyo", 1, "CRON_TZ"),
         ("MAILTO=root", 1, "no effect"),
         ("RANDOM_DELAY=5", 1, "no effect"),
         ("A=b # why", 1, "own line"),
         ("A=b 0 2 * * * a", 1, "own line"),
         ("*/90 * * * * a", 1, "@every 90m"),
         ("@daily date +%F", 1, r"\%"),
-        ("#: name=a\n# 0 2 * * * a", 2, "##:"),
+        ("#: name=a\n# 61 2 * * * a", 2, "##:"),
     ] {
         assert_one(&valid(&format!("{text}\n@daily x")).warnings, line, remedy);
     }
@@ -142,7 +143,7 @@ fn errors_have_line_and_remedy() {
     }
 
     assert_one(&load(&["--user-column"], "@daily /opt/x y").errors, 1, "a user");
-    let unknown_user = Ok(b"@daily no-such-user x".to_vec());
+    let unknown_user = Ok(b"@hourly no-such-user x".to_vec());
     assert_one(&file(&["--user-column"]).load(&unknown_user, LoadMode::Run).errors, 1, "create it");
     assert_one(&file(&["--user-column"]).load(&unknown_user, LoadMode::DryRun).warnings, 1, "create it");
 }
@@ -182,26 +183,113 @@ fn first_line_with_a_command_keeps_its_name() {
     assert_eq!(names("0 2 * * * x\n0 20 * * * x")[1], all[2]);
 }
 
-#[test]
-fn zone_of_the_machine_gets_a_warning_unless_the_file_has_one() {
-    let warnings = |text, zone| {
-        let mut crontab = valid(text);
-        crontab.warn_of_zone("TZ", zone);
-        crontab.warnings
-    };
-    for zone in ["Asia/Tokyo", ":Asia/Tokyo", "../usr/share/zoneinfo/Asia/Tokyo"] {
-        assert_one(&warnings("@every 1h a\n0 2 * * * x", zone), 2, "write CRON_TZ=Asia/Tokyo");
-    }
-    assert_eq!(warnings("CRON_TZ=UTC\n0 2 * * * x", "Asia/Tokyo"), []);
-    assert_eq!(warnings("0 2 * * * x", "/usr/share/zoneinfo/Etc/UTC"), []);
+/// The diagnostics of a job with the schedule `times`, for each place in which `zone` can compete with UTC.
+fn zone_errors(times: &str, zone: &str) -> [Vec<Diagnostic>; 3] {
+    let of_process = CompetingZone::of_variable("TZ".to_owned(), zone);
+    let in_process = file(&[]).load_in_zone(&Ok(format!("\n{times} x").into()), LoadMode::Run, of_process);
+    let above = load(&[], format!("TZ={zone}\n{times} x"));
+    let below = load(&[], format!("\n{times} x\nTZ={zone}"));
+    [in_process.errors, above.errors, below.errors]
 }
 
 #[test]
-fn zone_below_all_jobs_gets_a_warning() {
-    for variable in ["CRON_TZ", "TZ"] {
-        assert_one(&valid(&format!("0 2 * * * x\n{variable}=Asia/Tokyo")).warnings, 2, "the times above are UTC");
+fn job_whose_times_depend_on_the_zone_is_refused_if_a_zone_competes() {
+    let schedules =
+        ["0 2 * * *", "0 */2 * * *", "* * 1 * *", "* * * 1 *", "* * * * MON-FRI", "0 0 2 * * * *", "@daily", "@weekly"];
+    let zones = [
+        ("Asia/Tokyo", "Asia/Tokyo"),
+        (":Asia/Tokyo", "Asia/Tokyo"),
+        ("/usr/share/zoneinfo/posix/Asia/Tokyo", "Asia/Tokyo"),
+        ("Europe/London", "Europe/London"),
+        ("JST-9", "Area/City"),
+        ("GMT0BST,M3.5.0/1,M10.5.0", "Area/City"),
+        ("Asia/Tokio", "Area/City"),
+    ];
+    for times in schedules {
+        for (zone, advised) in zones {
+            for errors in zone_errors(times, zone) {
+                assert_one(&errors, 2, &format!("write CRON_TZ={advised} for local time, or CRON_TZ=UTC"));
+            }
+        }
     }
-    assert_eq!(valid("0 2 * * * x\nCRON_TZ=Asia/Tokyo\n0 2 * * * y\nTZ=UTC").warnings, []);
+    assert_one(&load(&[], "0 2 * * * x\nCRON_TZ=Asia/Tokyo").errors, 1, "CRON_TZ in line 2 is Asia/Tokyo");
+}
+
+#[test]
+fn job_loads_if_the_zone_makes_no_difference() {
+    let schedules =
+        ["@hourly", "*/5 * * * *", "7 0-23 */1 1-12 0-7", "5 5 * ? * * *", "@every 24h", "@manually", "0 0 31 2 *"];
+    for times in schedules {
+        assert_eq!(zone_errors(times, "Asia/Tokyo"), [[], [], []], "{times}");
+    }
+    for zone in ["", "GMT", "UTC0", "utc", ":Etc/UTC", "GMT+0", "Africa/Abidjan", "/usr/share/zoneinfo/Zulu"] {
+        assert_eq!(zone_errors("0 2 * * *", zone), [[], [], []], "{zone}");
+    }
+
+    for text in [
+        "0 2 * * * TZ=Asia/Tokyo x",
+        "TZ=Asia/Tokyo\n@hourly x\nTZ=UTC\n0 2 * * * y",
+        "TZ=Asia/Tokyo\nCRON_TZ=UTC\n0 2 * * * x",
+        "0 2 * * * x\nCRON_TZ=Asia/Tokyo\n0 2 * * * y\nTZ=UTC",
+    ] {
+        assert_eq!(valid(text).warnings, [], "{text}");
+    }
+}
+
+#[test]
+fn job_that_is_commented_out_below_its_options_is_refused() {
+    for comment in ["# 0 2 * * * a", "#0 2 * * MON a", "## @daily a", "# # @manually a", "#\t0 0 2 * * * * a"] {
+        for rest in ["@hourly b", "#: name=b\n@hourly b", ""] {
+            assert_one(&load(&[], format!("#: name=a\n\n{comment}\n{rest}")).errors, 3, "##:");
+        }
+        valid(&format!("##: name=a\n{comment}\n@hourly b"));
+        valid(&format!("{comment}\n#: name=a\n@hourly b"));
+    }
+}
+
+#[test]
+fn remark_below_options_is_no_job() {
+    for remark in ["5 minutes after the backup has ended", "* needs the VPN", "timeout=30 was too short", ""] {
+        let crontab = valid(&format!("#: name=a\n# {remark}\n@hourly x"));
+
+        assert_eq!(crontab.warnings, [], "{remark}");
+        assert_eq!(crontab.entries[0].name, "a");
+    }
+}
+
+#[test]
+fn diagnostics_quote_no_command() {
+    for line in [
+        "0 2 * * PGPASSWORD=hunter2 ./dump",
+        "0 2 * mysql -phunter2 shop",
+        "0 2 * curl https://me:hunter2@host 1",
+        "#: 0 2 * * * PGPASSWORD=hunter2 curl https://me:hunter2@host?a=b",
+        "#: name=a\n# 0 2 * * * ./dump hunter2",
+        "@daily ./dump hunter2 #: timeout=5m",
+        "@dayly ./dump hunter2",
+        "export PGPASSWORD=hunter2",
+        "PGPASSWORD='hunter2",
+    ] {
+        let Crontab { errors, warnings, .. } = load(&[], line);
+
+        assert_ne!(errors, [], "{line}");
+        assert!(!format!("{errors:?} {warnings:?}").contains("hunter2"), "{errors:?} {warnings:?}");
+    }
+}
+
+#[test]
+fn expanded_variables_follow_the_quotes() {
+    for (command, expected) in [
+        (r#"x $A "${B:-c}" ${#C} $(y "$D") a$E/b"#, "A B C D E"),
+        (r#"x '$A' \$B "\$C" $AB # $D"#, "AB"),
+        (r#"x "it's $A""#, "A"),
+        ("bash -lc 'x $A'; awk '{print $B}'", "A"),
+        ("A=1; B=$(y) && x $A $B $C", "C"),
+        ("A=$A x; B=1 x $B", "A B"),
+    ] {
+        let expanded = Vec::from_iter(shell_syntax::scan(command).expanded);
+        assert_eq!(expanded.join(" "), expected, "{command}");
+    }
 }
 
 #[test]
@@ -223,12 +311,32 @@ fn no_break_space_outside_a_command_gets_no_warning() {
 }
 
 #[test]
-fn options_after_the_command_get_a_warning() {
-    for comment in ["#: timeout=5m", "#:retry = 3", "# name=bill", "#Catch_Up=all", "# nightly, overlap=queue"] {
+fn options_after_the_command_are_refused() {
+    for command in [
+        "x #: timeout=5m",
+        "x\t#:retry = 3",
+        "x;#: Catch_Up=all",
+        "x # it's nightly #: name=bill",
+        r#"x "$(y "it's")" 'a' #: owner=ada, delivery=at-least-once"#,
+    ] {
+        assert_one(&load(&[], format!("@daily {command}")).errors, 1, "on a `#:` line above");
+    }
+}
+
+#[test]
+fn comment_after_the_command_that_may_be_a_remark_loads() {
+    for comment in ["#: timeuot=5m", "# name=bill", "#Catch_Up=all", "# nightly, overlap=queue", "##: retry=3"] {
         assert_one(&valid(&format!("@daily x {comment}")).warnings, 1, "on a `#:` line above");
     }
-    for command in ["x # nightly", "x timeout=5m", "curl host/#name=a", "echo ${#:-0} # owner=ada"] {
-        assert_eq!(valid(&format!("@daily {command}")).warnings, []);
+    for command in [
+        "x # nightly",
+        "x timeout=5m",
+        "curl host/#name=a",
+        "echo ${#:-0} # owner=ada",
+        "echo ' #: timeout=5m'",
+        r#"echo "a #: timeout=5m" \#: retry=3"#,
+    ] {
+        assert_eq!(valid(&format!("@daily {command}")).warnings, [], "{command}");
     }
 }
 

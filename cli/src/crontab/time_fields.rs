@@ -7,6 +7,7 @@ use dynamo_elector::schedule::Job;
 use super::options::duration;
 
 const WEEKDAYS: [&str; 7] = ["SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY"];
+const MONTHS: [&str; 12] = ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
 
 /// Splits `text` into its first word and the rest. White space inside the rest is preserved.
 pub(super) fn first_word(text: &str) -> (&str, &str) {
@@ -24,6 +25,14 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
     if words.len() < 5 || !starts_schedule(words[0]) {
         return Err("this line is not a job: write five time fields and a command, NAME=value, or # before a comment"
             .to_owned());
+    }
+
+    // Later errors quote the fields, so this one must catch a command that stands in place of a field.
+    if let Some(index) = words[..5].iter().position(|word| !resembles_field(word)) {
+        return Err(format!(
+            "word {} of this line is not a time field: write five time fields and a command",
+            index + 1
+        ));
     }
 
     let extra_fields = words[5..].iter().take_while(|word| is_field(word)).count();
@@ -73,8 +82,29 @@ fn advice_for_six(six: &str) -> String {
     format!("crons read six time fields differently: write {}", advice.join(", or "))
 }
 
-fn is_valid(expression: &str) -> bool {
+pub(super) fn is_valid(expression: &str) -> bool {
     Job::cron("", expression).times_after(UNIX_EPOCH).is_ok()
+}
+
+/// Whether a schedule restricts hours, days, months or weekdays, so that its meaning depends on the time zone.
+pub(super) fn depends_on_zone(expression: &str) -> bool {
+    /// The ranges that have all hours, all days, all months and all weekdays.
+    const FULL_RANGES: [&[&str]; 4] =
+        [&["0-23"], &["1-31"], &["1-12", "JAN-DEC"], &["0-6", "0-7", "1-7", "SUN-SAT", "MON-SUN"]];
+
+    if expression.starts_with('@') {
+        return expression != "@hourly" && !expression.starts_with("@every");
+    }
+
+    let expression = expression.to_ascii_uppercase();
+    let fields: Vec<&str> = expression.split(' ').collect();
+    let hour = if fields.len() == 7 { 2 } else { 1 };
+    fields.into_iter().skip(hour).zip(FULL_RANGES).any(|(field, full_ranges)| {
+        let range = field.strip_suffix("/1").unwrap_or(field);
+        let is_unrestricted =
+            matches!(range, "*" | "?") || matches!(field, "/1" | "0/1") || full_ranges.contains(&range);
+        !is_unrestricted
+    })
 }
 
 /// Whether a job runs only when it is triggered. Users of crons without `@manually` write a date that never occurs for
@@ -127,6 +157,19 @@ fn is_field(word: &str) -> bool {
 
     word.starts_with(|c: char| c.is_ascii_digit() || "*?+".contains(c))
         && word.chars().all(|c| c.is_ascii_digit() || "*?+,-/#L".contains(c))
+}
+
+/// Whether a word could be a time field, perhaps with a mistake. Its letters must be names of months or weekdays, or a
+/// mark such as the `L` for the last day.
+fn resembles_field(word: &str) -> bool {
+    let is_name = |letters: &str| {
+        let begins_name = |name: &&str| letters.starts_with(&name[..3]);
+        letters.len() <= 2 || WEEKDAYS.iter().any(begins_name) || MONTHS.iter().any(begins_name)
+    };
+
+    let word = word.to_ascii_uppercase();
+    let has_only_field_characters = word.chars().all(|c| c.is_ascii_alphanumeric() || "*?+,-/#".contains(c));
+    has_only_field_characters && word.split(|c: char| !c.is_ascii_alphabetic()).all(is_name)
 }
 
 /// Refuses a schedule that restricts both the day of the month and the weekday if one of the two starts with `*`. Some

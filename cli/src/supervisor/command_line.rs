@@ -71,7 +71,7 @@ impl CannotRun {
 
 impl std::fmt::Display for CannotRun {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "can't run {}: {}", self.program.display(), self.cause)?;
+        write!(f, "can't run {}: {}", program_name(&self.program), self.cause)?;
         if self.cause.kind() == ErrorKind::NotFound && self.program.as_bytes().contains(&b' ') {
             f.write_str("; the command is not run by a shell: to use shell syntax, write -- sh -c 'LINE'")?;
         }
@@ -80,6 +80,16 @@ impl std::fmt::Display for CannotRun {
 }
 
 impl std::error::Error for CannotRun {}
+
+/// A program's name for a message. A whole command line or an assignment may stand in place of the program by mistake,
+/// and may contain a secret, so the name ends at the first space or `=` unless such a file exists.
+pub(super) fn program_name(program: &OsStr) -> String {
+    let name = program.to_string_lossy();
+    match name.find([' ', '\t', '\n', '=']) {
+        Some(end) if !Path::new(program).exists() => format!("{}…", &name[..=end]),
+        _ => name.into_owned(),
+    }
+}
 
 /// A shell's program and the arguments that precede `-c`, such as `/bin/sh` or `busybox sh`.
 #[derive(Debug)]

@@ -16,6 +16,7 @@ place = Path(tempfile.mkdtemp())
 HOSTILE = "<script>document.title='hacked'</script><img src=x onerror=document.title='hacked'>"
 TAB = "\ue004"
 CRONTAB = """
+CRON_TZ=UTC
 #: name=bill
 0 0 29 2 * exit 3
 #: name=export

@@ -16,6 +16,7 @@ program, folder = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
 place = Path(tempfile.mkdtemp())
 JOBS = ["nightly-billing", "orders/eu-central-1", "orders/us-east-1", "search-index"]
 CRONTAB = """
+CRON_TZ=UTC
 #: name=export-orders
 0 2 * * * case $JOB_SCHEDULED_AT in *-04T*) sleep 1000; esac
 #: name=refresh-cache

@@ -60,7 +60,10 @@ fn lock() {
 #[test]
 fn crontab() {
     let site = Site::monitored();
-    site.aws.write("crontab", "@every 5s echo $(date +%s%N) $ELECTION_FENCING_TOKEN job >> journal\n@yearly true\n");
+    site.aws.write(
+        "crontab",
+        "@every 5s echo $(date +%s%N) $ELECTION_FENCING_TOKEN job >> journal\nCRON_TZ=UTC\n@yearly true\n",
+    );
     let site = site.with_replicas("dynamo-elector cron --name billing crontab");
     site.wait_for_work();
 

@@ -271,10 +271,10 @@ fn poison_shard() {
 #[test]
 fn refused_crontab() {
     let site = Site::monitored();
-    site.aws.write("crontab", "@daily true\n");
+    site.aws.write("crontab", "@hourly true\n");
     let site = site.with_replicas("dynamo-elector cron --name billing crontab --watch");
     site.wait_until_calm();
-    site.aws.write("crontab", "@daily true\n61 * * * * true\n");
+    site.aws.write("crontab", "@hourly true\n61 * * * * true\n");
 
     let alert = site.wait_for_alert("CrontabReloadFailed", "billing");
     let operator = Operator::at(&alert.section, &site, "web-1").with("FILE", "crontab");
@@ -282,7 +282,7 @@ fn refused_crontab() {
     operator.run_until(&site, "grep", "the new crontab is refused");
     operator.assert_ran_all("crontabreloadfailed");
 
-    site.aws.write("crontab", "@daily true\n59 * * * * true\n");
+    site.aws.write("crontab", "@hourly true\n59 * * * * true\n");
     operator.run(&site, "--dry-run").ok();
     site.wait_until_resolved(&alert);
 }

@@ -11,6 +11,7 @@ mod chaos;
 mod container;
 mod cron;
 mod cron_chaos;
+mod cron_users;
 mod darwin;
 mod differential;
 mod hangup;

@@ -71,8 +71,7 @@ fn archive_runs_an_election_a_crontab_and_shards() {
         }
 
         let mut unshare = root.logged(as_pid_1(&root, &format!("--embedded locks.db --timing fast {line}")));
-        // Skip the log line "job defined", which contains the job's command and so could also match `output`.
-        let is_from_a_run = |logged: &&String| logged.contains(output) && !logged.contains("job defined");
+        let is_from_a_run = |logged: &&String| logged.contains(output);
         wait_until("the runs", || root.lines("output").iter().filter(is_from_a_run).count() >= runs);
 
         let program = children(unshare.pid())[0];

@@ -96,8 +96,8 @@ const OTHER_FLAGS: &str = "
     --check-failures --check-timeout --conflict-exit-code --crash-file --delivery --drain --embedded --endpoint-url
     --fencing-token --followers-poll --from --grace --help --holder --hook-timeout --id --json --leader-file --log-format
     --max-shards --metrics
-    --on-failure --on-lost --on-success --overlap --partition-key --profile --quiet --raw-output --rebalance-delay
-    --region --restart --restart-limit --retry --role --scan-every --self-test --settle --sort-key --sort-value
+    --on-failure --on-lost --on-success --overlap --partition-key --pass-env --profile --quiet --raw-output
+    --rebalance-delay --region --restart --restart-limit --retry --role --scan-every --self-test --settle --sort-key --sort-value
     --stall-timeout --stop-signal --stop-timeout --table --timeout --timing --token-file --trial --user-column --verbose
     --version --watch --weight --write-to";
 

@@ -116,7 +116,7 @@ fn lock_passes_while_it_is_free_or_held_with_any_lease() {
 #[test]
 fn advice_for_cron_and_serve_names_no_command() {
     let table = Place::with_table();
-    table.write("crontab", "@daily true\n");
+    table.write("crontab", "CRON_TZ=UTC\n@daily true\n");
 
     for (name, line) in [("cron", "cron --name cron crontab"), ("serve", "serve --name serve --listen unix:socket")] {
         let candidate = table.logged(table.command(line));

@@ -205,7 +205,7 @@ fn help_and_manual_name_variables_and_exit_codes() {
 #[test]
 fn name_may_come_first_and_each_server_takes_both_options() {
     let place = Place::new();
-    place.write("crontab", "@daily true\n");
+    place.write("crontab", "@hourly true\n");
     let server_at = |socket: &str| Server::Unix(place.path().join(socket));
 
     // Each socket has the name of its election.

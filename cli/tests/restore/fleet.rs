@@ -17,6 +17,7 @@ const CRONTAB: &str = r"
 @manually  sh wait.sh
 #: name=flaky retry=20:4s
 @manually  touch flaky.began && test -e gate && sh record.sh
+CRON_TZ=UTC
 #: name=report
 0 0 2 * * * 2020  sh wait.sh
 ";

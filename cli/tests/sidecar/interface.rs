@@ -340,7 +340,7 @@ fn hooks_get_released_variables() {
     for Case { verb, options, hooks } in cases {
         let place = stored_table("894a76c");
         let folder = place.path();
-        place.write("crontab", "@yearly true");
+        place.write("crontab", "CRON_TZ=UTC\n@yearly true");
         let mut leader = command(folder, &format!("{verb} --name e --timing aggressive --token-file token {options}"));
         leader.args(hooks.iter().map(|hook| format!("--{hook}=sh variables {verb}-{hook}")));
         if verb == "run" {

@@ -24,7 +24,7 @@ fn refuse_old_keys(aws: &Aws) {
 fn start_with_old_keys(line: &str) -> (Aws, Running) {
     let aws = Aws::start();
     aws.write(".aws/config", CONFIG);
-    aws.write("crontab", "@daily true\n");
+    aws.write("crontab", "CRON_TZ=UTC\n@daily true\n");
     write_keys(&aws, "OLD");
 
     let process = aws.table.logged(aws.command(&format!("AWS_ACCESS_KEY_ID= --timing fast {line}")));

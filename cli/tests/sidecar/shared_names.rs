@@ -34,7 +34,7 @@ fn use_name(place: &Place, usage: Use) {
             Lease::take(&sidecar.server, &format!("{path}?name={NAME}&wait=15s")).release("");
         }
         Use::Leader(line) => {
-            place.write("crontab", "@yearly true");
+            place.write("crontab", "CRON_TZ=UTC\n@yearly true");
             let mut leader = place.logged(place.command(&format!("--owner leader {line} --name {NAME}")));
             wait_until("the term", || place.run(&format!("is-leader {NAME} --owner leader")).code == 0);
             // `lock --once` must skip the command for this key even while the leader holds the name.

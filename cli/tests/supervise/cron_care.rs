@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, Running, finish, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use jiff::Timestamp;
 use rustix::process::{Signal, test_kill_process};
 use serde_json::Value;
@@ -129,8 +129,6 @@ fn line_is_edited_during_its_run_then_commented_out_and_restored() {
     place.write("go", "");
     place.wait_for_line("log", "new");
     assert_eq!(place.lines("log")[..3], ["old", "end", "new"]);
-    // `cron` generates a name for an unnamed job, and logs that name with the job's command.
-    assert_contains(place.wait_for_line("output", "echo new"), "job=echo-");
 
     reload_with_signal(&place, &cron, Signal::USR2, &format!("# {edited}"));
     place.wait_for_line("output", "there are no jobs");
@@ -143,27 +141,11 @@ fn line_is_edited_during_its_run_then_commented_out_and_restored() {
 }
 
 #[test]
-fn last_job_can_be_commented_out_and_the_zone_of_the_process_gets_a_warning() {
+fn last_job_can_be_commented_out() {
     let place = Place::new();
     place.write("crontab", "# 0 2 * * * true");
+
     assert_contains(place.run("cron crontab --dry-run").ok().stdout, "warning: crontab: there are no jobs");
-
-    // The schedule stays in UTC despite these environment variables, because only the crontab can set the time zone.
-    place.write("crontab", "0 2 * * * true");
-    let advice = "write CRON_TZ=Asia/Tokyo";
-    for variable in ["TZ", "CRON_TZ"] {
-        let _case = case!(variable);
-        let mut dry_run = place.command("cron crontab --dry-run");
-        dry_run.env(variable, "Asia/Tokyo");
-        let report = finish(dry_run).stdout;
-        assert_contains(&report, "T02:00:00Z");
-        assert_contains(&report, advice);
-    }
-
-    let mut cron = place.command("cron crontab --name e");
-    cron.env("TZ", "Asia/Tokyo");
-    let _cron = place.logged(cron);
-    place.wait_for_line("output", advice);
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, wait_until};
 use jiff::Timestamp;
 use rustix::process::Signal;
 
-use crate::cron_support::{REPORT_FAILURE, UNTIL_GO, job, reload, start_cron, wait_for_job};
+use crate::cron_support::{self, REPORT_FAILURE, UNTIL_GO, job, wait_for_job};
 
 /// A job whose runs show that the leader has had time to start other jobs.
 const CLOCK: &str = "#: name=clock\n@every 1s echo >> ticks";
@@ -21,6 +21,20 @@ const RENAME_WARNING: &str = "is treated as a rename of a removed job";
 enum Deploy {
     Reload,
     Restart,
+}
+
+/// Names the zone, without which a host in another zone refuses lines such as [`FAR_FUTURE`].
+fn in_utc(lines: &str) -> String {
+    format!("CRON_TZ=UTC\n{lines}")
+}
+
+fn start_cron(lines: &str, options: &[&str]) -> (Place, Running) {
+    cron_support::start_cron(&in_utc(lines), options)
+}
+
+#[track_caller]
+fn reload(place: &Place, cron: &Running, lines: &str) {
+    cron_support::reload(place, cron, &in_utc(lines));
 }
 
 /// Returns the name of the job with this index in the crontab, once a leader has written the job to the table.
@@ -63,7 +77,7 @@ fn line_with_other_times_inherits_nothing_and_the_lost_retry_is_told() {
             Deploy::Restart => {
                 cron.signal(Signal::TERM);
                 cron.ended();
-                place.write("crontab", &edited);
+                place.write("crontab", &in_utc(&edited));
                 cron = place.cron(&options);
             }
         }
@@ -345,7 +359,7 @@ fn assert_pause_after_edit(edit: &EditWithPause, deploy: Deploy) {
             cron.signal(Signal::TERM);
             cron.ended();
             place.run(&pause).ok();
-            place.write("crontab", &edited);
+            place.write("crontab", &in_utc(&edited));
             cron = place.cron(&[]);
         }
     }

@@ -62,7 +62,7 @@ pub(super) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 pub(super) fn run(output: Output, file: &CrontabFile, from: Timestamp) -> anyhow::Result<u8> {
-    let crontab = file.load_with_zone_warning(&file.read(), LoadMode::DryRun);
+    let crontab = file.load(&file.read(), LoadMode::DryRun);
     let jobs = crontab.entries.iter().map(|entry| DryRunJob::new(entry, from)).collect::<anyhow::Result<Vec<_>>>()?;
     let is_valid = crontab.errors.is_empty();
 

@@ -1,7 +1,7 @@
 //! Reloads the crontab into the schedule, and warns if the crontab differs from the schedule's record in the table.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,8 +14,9 @@ use tokio::time::sleep;
 
 use super::runner::JobRunner;
 use crate::crontab::{Crontab, CrontabEntry, CrontabFile, LoadMode};
-use crate::output::InvalidInput;
-use crate::output::escape;
+use crate::metrics::set_current_jobs;
+use crate::output::{InvalidInput, escape};
+use crate::supervisor::User;
 
 /// How often `--watch` reads the file. A new leader also gets this long to record the digest of its crontab.
 const TICK: Duration = Duration::from_secs(1);
@@ -81,7 +82,7 @@ impl CrontabSource {
         }
 
         let file = self.file.clone();
-        let crontab = spawn_blocking(move || file.load_with_zone_warning(&content, LoadMode::Run)).await?;
+        let crontab = spawn_blocking(move || file.load(&content, LoadMode::Run)).await?;
         for error in &crontab.errors {
             tracing::error!("{}", error.in_file(&self.file.path));
         }
@@ -93,15 +94,35 @@ impl CrontabSource {
     }
 }
 
-/// Logs each job that is new or has a new command. The table stores no commands, so operators need the log to find the
-/// command that belongs to a job's name.
+/// Tells the log and the metrics about the jobs of a crontab that has come into force.
+fn announce_jobs(crontab: &Crontab, old_entries: &[CrontabEntry]) {
+    set_current_jobs(crontab.entries.iter().map(|entry| entry.name.clone()).collect());
+    log_new_jobs(crontab, old_entries);
+    log_withheld_variables(crontab);
+}
+
+/// Logs the name and the line of each new job. The command is left out, because it may contain a secret.
 fn log_new_jobs(crontab: &Crontab, old_entries: &[CrontabEntry]) {
-    let old_jobs: BTreeSet<_> = old_entries.iter().map(|entry| (&entry.name, &entry.command)).collect();
+    let old_jobs: BTreeSet<_> = old_entries.iter().map(|entry| &entry.name).collect();
     for entry in &crontab.entries {
-        if !old_jobs.contains(&(&entry.name, &entry.command)) {
-            tracing::info!(job = %entry.name, line = entry.line, command = %escape(&entry.command), "job defined");
+        if !old_jobs.contains(&entry.name) {
+            tracing::info!(job = %entry.name, line = entry.line, "job defined");
         }
     }
+}
+
+/// Logs the names of the variables that the jobs of other users do not inherit. The names are the same for all users and
+/// all versions of the crontab, so they are logged once.
+fn log_withheld_variables(crontab: &Crontab) {
+    static LOGGED: Once = Once::new();
+
+    let mut withheld = crontab.users.values().map(User::withheld_variables);
+    let Some(names) = withheld.find(|names| !names.is_empty()) else { return };
+    LOGGED.call_once(|| {
+        let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
+        let names = escape(&names.join(", "));
+        tracing::info!("the jobs of other users do not inherit these variables, unless --pass-env names them: {names}");
+    });
 }
 
 pub(super) struct CrontabReloader<'a> {
@@ -115,7 +136,7 @@ impl CrontabReloader<'_> {
     pub(super) async fn run(&self, mut source: CrontabSource, first: Arc<Crontab>) {
         let name = self.elector.name();
         tracing::info!(%name, jobs = first.entries.len(), digest = %first.digest, "crontab loaded");
-        log_new_jobs(&first, &[]);
+        announce_jobs(&first, &[]);
 
         let reload_failed =
             self.gauge("crontab_reload_failed", "1 if the last reload was refused, and an older file is in force.");
@@ -130,7 +151,7 @@ impl CrontabReloader<'_> {
                     Ok(crontab) => {
                         let jobs = crontab.entries.len();
                         tracing::info!(%name, jobs, digest = %crontab.digest, "crontab reloaded");
-                        log_new_jobs(&crontab, &current.borrow().entries);
+                        announce_jobs(&crontab, &current.borrow().entries);
                         current.send_replace(crontab);
                     }
                     Err(error) => {

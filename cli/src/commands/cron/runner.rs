@@ -259,7 +259,10 @@ impl JobRunner {
         let supervisor = Arc::clone(&self.supervisor);
         let crontab = Arc::clone(crontab);
         let shell = crontab.shell(&crontab.entries[index])?;
-        let captures_output = self.label_format.is_some() || self.failures.has_hook();
+        // Another user's job needs pipes of its own, because it may not open those of this program as `/dev/stdout`.
+        let is_of_other_user =
+            crontab.entries[index].user.as_ref().is_some_and(|name| !crontab.users[name].is_current());
+        let captures_output = self.label_format.is_some() || self.failures.has_hook() || is_of_other_user;
 
         Ok(move || {
             let entry = &crontab.entries[index];

@@ -118,8 +118,8 @@ pub(super) async fn job_page(
             div { dt { "Skipped runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
         }
         p.muted {
-            "To find this job in a crontab, look for its name in the " code { "job defined" }
-            " lines of the leader's log."
+            "To find this job in a crontab, look for its name in the output of "
+            code { "dynamo-elector cron --dry-run FILE" } "."
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {

@@ -15,7 +15,7 @@ use super::message::StartMessage;
 use crate::exit;
 use crate::output::report;
 use crate::supervisor::clock::boot_time;
-use crate::supervisor::command_line::CommandLine;
+use crate::supervisor::command_line::{CommandLine, program_name};
 use crate::supervisor::signals::block_only;
 use crate::supervisor::user::User;
 
@@ -101,6 +101,9 @@ fn exec_command(options: &ExecShim, words: &[OsString]) -> ExitCode {
     // Replace the mask inherited from the guard, which blocks all signals.
     block_only(&options.setup.blocked_signals);
 
+    // Find these before the change of user, because a user inherits all variables from a process of its own.
+    let withheld_variables = options.setup.user.as_ref().map(User::withheld_variables).unwrap_or_default();
+
     // Change the user before `keep_killable`, because a change of user clears the parent-death signal.
     #[cfg(target_os = "linux")]
     if let Some(user) = &options.setup.user
@@ -125,6 +128,9 @@ fn exec_command(options: &ExecShim, words: &[OsString]) -> ExitCode {
     }
 
     let mut command = Command::new(program);
+    for name in withheld_variables {
+        command.env_remove(name);
+    }
     for index in 0..options.setup.words {
         command.env_remove(word_variable(index));
     }
@@ -153,7 +159,7 @@ fn exec_command(options: &ExecShim, words: &[OsString]) -> ExitCode {
         // If there is no shell, the first error is the one to report.
         _ = in_shell(&command).exec();
     }
-    report(format_args!("can't run {}: {error}", program.display()));
+    report(format_args!("can't run {}: {error}", program_name(program)));
     ExitCode::from(exit::of_exec(&error))
 }
 

@@ -386,6 +386,9 @@ fn stdin_of(command: &CommandLine) -> std::io::Result<(OwnedFd, Option<PipeWrite
 
     // Even an empty input is a pipe, since there may be no /dev/null.
     let (stdin, writer) = std::io::pipe()?;
+    if let Some(user) = &command.user {
+        user.give_pipe(&stdin)?;
+    }
     Ok((stdin.into(), Some(writer)))
 }
 
@@ -418,6 +421,10 @@ fn spawn_guard(
     let socket = UnixStream::from_std(ours)?;
     guard.stdin(OwnedFd::from(theirs));
     if let Some([stdout, stderr]) = pipes {
+        if let Some(user) = &command.user {
+            user.give_pipe(&stdout)?;
+            user.give_pipe(&stderr)?;
+        }
         guard.stdout(stdout).stderr(stderr);
     } else if command.kind == CommandKind::Hook {
         guard.stdout(std::io::stderr());
