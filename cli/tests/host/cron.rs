@@ -66,7 +66,7 @@ fn lost_lease_or_second_signal_cuts_the_drain() {
         wait_until("the drain", || !has_file(&place, "leads"));
 
         match cause {
-            Cause::LostLease => _ = place.run("unlock e --yes").ok(),
+            Cause::LostLease => _ = place.run("unlock e --yes --fencing-token 1").ok(),
             Cause::SecondSignal => cron.signal_again(Signal::TERM),
         }
 

@@ -245,7 +245,7 @@ fn unlock_hides_no_outage() {
 
     drop(leader);
     std::thread::sleep(outage);
-    table.run("unlock e --yes").ok();
+    table.run("unlock e --yes --fencing-token 1").ok();
     follower.wait_for_status("/leader", 200);
 
     let gap_ms = wait_for("the gap", || table.run("history e --json").json()["terms"][1]["no_leader_ms"].as_u64());

@@ -14,14 +14,14 @@ fn unlock_needs_yes_without_a_terminal() {
     let mut holder = Running::start(table.command("--timing aggressive --owner web-1 lock report -- sleep 600"));
     wait_until_held(&table, "report");
 
-    let refusal = table.run("unlock report").ends_with(exit::UNKNOWN).stderr;
+    let refusal = table.run("unlock report --fencing-token 1").ends_with(exit::UNKNOWN).stderr;
     for part in ["web-1", "fencing token  1", "ago", "may act concurrently with the next holder", "--yes"] {
         assert_contains(&refusal, part);
     }
     assert_eq!(table.run("unlock report --json").ends_with(exit::UNKNOWN).error_kind(), "invalid_input");
     table.run("status report").ok();
 
-    let unlocked = table.run("unlock report --yes --json").ok().json();
+    let unlocked = table.run("unlock report --fencing-token 1 --yes --json").ok().json();
     assert_eq!(unlocked["is_record_changed"], true);
     assert_eq!(unlocked["state"], "released");
     assert_eq!(holder.code(), exit::LEASE_LOST);

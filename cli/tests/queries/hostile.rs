@@ -34,7 +34,13 @@ async fn text_of_strangers_controls_no_terminal() {
     let damaged_record = [("key", text(HOSTILE)), ("ownerName", text(HOSTILE))];
     table.put(&damaged_record).await;
 
-    for line in ["status billing", "list", "unlock billing", "unlock billing --yes", "doctor --name billing"] {
+    for line in [
+        "status billing",
+        "list",
+        "unlock billing --fencing-token 7",
+        "unlock billing --fencing-token 7 --yes",
+        "doctor --name billing",
+    ] {
         assert_harmless(&table.run(line));
         assert_harmless(&table.run(&format!("{line} --json")));
     }

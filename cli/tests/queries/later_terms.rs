@@ -25,7 +25,6 @@ fn no_advice_to_unlock_deposes_a_successor() {
     let runbook = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/runbook.md")).unwrap();
     let mut advice = advised_unlocks(&runbook);
     advice.extend(advised_unlocks(&table.run("retire billing --yes").stderr));
-    advice.extend(advised_unlocks(&table.run("unlock billing").stderr));
     assert!(advice.len() >= 3, "the test has found too little advice: {advice:?}");
 
     drop(first_leader);
@@ -38,6 +37,24 @@ fn no_advice_to_unlock_deposes_a_successor() {
         assert_eq!(status["leader"]["owner"], "web-2");
         assert_eq!(status["fencing_token"], 2);
         assert_contains(unlock.ends_with(exit::NO).stderr, "web-2 holds billing");
+    }
+}
+
+#[test]
+fn unlock_without_a_prompt_releases_no_term_that_it_does_not_name() {
+    let table = Place::with_table();
+    let _successor = table.lead("billing", "web-2");
+
+    for options in ["--yes", "--yes --json", ""] {
+        let _case = case!(options);
+        let refused = table.run(&format!("unlock billing {options}")).ends_with(exit::UNKNOWN);
+
+        let message = refused.stdout + &refused.stderr;
+        assert_contains(&message, "--fencing-token or --holder");
+        for current_term in ["token 1", "token  1", "web-2"] {
+            assert_lacks(&message, current_term);
+        }
+        assert_eq!(table.state("billing"), "held");
     }
 }
 
@@ -80,7 +97,7 @@ fn unlock_with_lost_response(flags: &[&str]) -> Done {
     remote.rule(|request| if request.operation() == Some("UpdateItem") { Fate::ResponseLost } else { Fate::Delivered });
 
     // With a long lease, the command resends its write for as long as the successor needs to start.
-    let command = remote.command(&[&["--lease", "1m", "unlock", "job", "--yes"], flags].concat());
+    let command = remote.command(&[&["--lease", "1m", "unlock", "job", "--yes", "--holder", "web-1"], flags].concat());
     let unlocking = std::thread::spawn(move || finish(command));
     let _successor = table.lead("job", "web-2");
     remote.rule(|_| Fate::Delivered);
@@ -183,5 +200,6 @@ async fn lease_of_a_member_is_not_unlocked_even_if_its_map_is_out_of_sight() {
 
     let refused = table.run("unlock g#member#0 --yes").ends_with(exit::UNKNOWN);
     assert_contains(refused.stderr, "belongs to a group of shards");
-    table.run("unlock club#member#0 --yes").ok();
+    let club = table.run("status club#member#0 --json").json();
+    table.run(&["unlock", "club#member#0", "--yes", "--holder", club["leader"]["owner"].as_str().unwrap()]).ok();
 }

@@ -145,7 +145,7 @@ fn lost_lease_cuts_the_time_to_stop() {
     leader.signal(Signal::TERM);
     std::thread::sleep(Duration::from_millis(500));
 
-    place.run("unlock e --yes").ok();
+    place.run("unlock e --yes --fencing-token 1").ok();
 
     assert_eq!(leader.code(), exit::BY_SIGKILL);
     place.assert_quiet("journal");

@@ -30,8 +30,8 @@ fn job_whose_term_ends_is_no_success() {
     for (verb, script, operation, message) in [
         (RUN_JOB, SLEEPS, "resign e", "stopped before it had finished"),
         (RUN_JOB, STOPS_WITH_SUCCESS, "pause e --yes", "the term has ended ("),
-        (RUN_JOB, STOPS_WITH_SUCCESS, "unlock e --yes", "stopped before it had finished"),
-        ("lock e", STOPS_WITH_SUCCESS, "unlock e --yes", "; the command was stopped"),
+        (RUN_JOB, STOPS_WITH_SUCCESS, "unlock e --yes --fencing-token 1", "stopped before it had finished"),
+        ("lock e", STOPS_WITH_SUCCESS, "unlock e --yes --fencing-token 1", "; the command was stopped"),
     ] {
         let _case = case!(verb, operation);
         let place = Place::new();

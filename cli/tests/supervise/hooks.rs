@@ -203,7 +203,8 @@ fn files_of_another_process_are_kept() {
     let _next = place.follow(&FILE_OPTIONS, "echo next >> terms; sleep 100");
     while place.lines("terms").last().is_none_or(|leader| leader == "first") {
         let earlier_terms = place.lines("terms").len();
-        place.run("unlock e --yes").ok();
+        let token = &place.run("status e --json").json()["fencing_token"];
+        place.run(&format!("unlock e --yes --fencing-token {token}")).ok();
         wait_until("the next term", || place.lines("terms").len() > earlier_terms);
     }
 

@@ -187,7 +187,7 @@ fn log_of_a_loss_has_the_end_of_the_command_if_the_hard_limit_is_far() {
     let _run = place.logged(place.command("--lease 20s run e -- sh work"));
     place.wait_for_line("began", "");
 
-    place.run("unlock e --yes").ok();
+    place.run("unlock e --yes --fencing-token 1").ok();
 
     place.wait_for_line("output", "the lead is lost");
     place.wait_for_line("output", "the command has stopped");
@@ -213,7 +213,7 @@ fn follower_logs_a_release_by_force_and_no_other() {
             Release::ByOperator => {
                 // A running leader would notice the release, and might win the next term itself.
                 place.suspend(&leader);
-                place.run("unlock e --yes").ok();
+                place.run("unlock e --yes --fencing-token 1").ok();
             }
             Release::ByLeader => leader.signal(Signal::TERM),
         }

@@ -136,7 +136,8 @@ fn older_key_neither_runs_again_nor_waits_for_a_newer_one() {
     assert_contains(place.run("lock migrate --once v41 -- false").ok().stderr, "has already succeeded for v41");
     place.run("lock migrate --once v43 --try -- true").ends_with(exit::BUSY);
 
-    place.run("unlock migrate --yes").ok();
+    let token = &place.run("status migrate --json").json()["fencing_token"];
+    place.run(&format!("unlock migrate --yes --fencing-token {token}")).ok();
     assert_eq!(start_once(&place, "v42", "false").code(), 0, "an operator's release must keep the keys");
 }
 
