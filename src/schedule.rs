@@ -7,6 +7,7 @@
 mod admin;
 mod attempt;
 mod builder;
+mod control_limits;
 mod dispatcher;
 mod drain_scheduling;
 mod driver;
@@ -29,7 +30,7 @@ mod time;
 #[cfg(feature = "test-util")]
 pub(crate) mod wall_clock;
 
-pub use admin::{Cancellation, ScheduleAdmin};
+pub use admin::{Cancellation, JobPause, ScheduleAdmin};
 pub use builder::{Schedule, ScheduleBuilder};
 pub use failure::{FailureKind, JobFailure};
 pub use job::Job;

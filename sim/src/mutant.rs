@@ -126,6 +126,8 @@ pub(crate) enum Mutant {
     AbortIgnored,
     /// S8 broken: a cancellation also stops runs that began after it.
     AbortHitsLaterRuns,
+    /// S8 broken: a withdrawal also covers the triggers that have started.
+    StartedTriggerWithdrawn,
     /// S9 broken: a new crontab line inherits the record of a line with another timetable.
     OtherTimesInherit,
     /// S9 broken: a line that is only guessed to replace another job inherits operators' triggers for that job.

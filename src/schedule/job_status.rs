@@ -266,6 +266,12 @@ impl JobStatus {
         self.is_removed && self.paused.is_none() && self.open.len() + self.backfill_left + self.triggers_left == 0
     }
 
+    /// Whether the job has a pause that an operator should confirm or end, because the job has changed since.
+    pub(super) fn has_doubtful_pause(&self) -> bool {
+        let Some(pause) = &self.paused else { return false };
+        pause.is_outdated || (pause.inherited_from.is_some() && !self.is_removed)
+    }
+
     /// The status of a job whose record can't be used because of `error`.
     pub(super) fn unusable(name: &str, pause: Option<&Pause>, error: &Error) -> Self {
         Self {

@@ -334,9 +334,19 @@ impl GroundTruth {
         self.attempts[job].clear();
     }
 
+    /// S8: a trigger that the record shows as withdrawn has never run.
+    fn check_withdrawn_triggers(&mut self, job: usize, state: &JobState) {
+        let Some((after, until)) = state.withdrawn else { return };
+
+        let triggers = self.attempts[job].range(Occurrence::Triggered(after)..=Occurrence::Triggered(until));
+        let started = triggers.map(|(run, _)| *run).find(|run| state.is_withdrawn(run.time()));
+        self.check(started.is_none(), || format!("S8: {started:?} of job {job} has run, and is shown as withdrawn"));
+    }
+
     /// Checks S1 and S3 for a write that the table applies.
     pub(super) fn on_write(&mut self, job: usize, before: Option<&JobState>, after: &JobState, decision: &Decision) {
         self.check_recorded_outcome(job, before, after, decision.policy.delivery);
+        self.check_withdrawn_triggers(job, after);
 
         if let Some(before) = before {
             // S1: no leader overwrites the record of a later leader, and each write changes the record.

@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each mutant, its description, and the invariants of which one must be the first to fail.
-const EXPECTED: [(Mutant, &str, &[&str]); 40] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 41] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -34,6 +34,7 @@ const EXPECTED: [(Mutant, &str, &[&str]); 40] = [
     (Mutant::EditedJobIsNew, "an edited job begins anew under its new name", &["S2", "S4", "S5", "S6"]),
     (Mutant::AbortIgnored, "runs that an operator has cancelled go on", &["S8"]),
     (Mutant::AbortHitsLaterRuns, "a cancellation also stops later runs", &["S6", "S8"]),
+    (Mutant::StartedTriggerWithdrawn, "a trigger that has run is shown as withdrawn", &["S8"]),
     (Mutant::OtherTimesInherit, "a new line inherits from one with other times", &["S9", "S10"]),
     (Mutant::GuessMovesTriggers, "a guess passes a trigger on", &["S9"]),
     (Mutant::NewLineDoesNotWait, "an edited line runs beside itself", &["S4"]),

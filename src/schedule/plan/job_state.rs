@@ -269,9 +269,13 @@ pub(crate) struct JobState {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) resumed: Timestamp,
     /// The id of the latest trigger or backfill request that a leader has *served*: it has recorded the start of the
-    /// triggered run, or added the backfill to `backfills`. Requests are served in the order of their ids.
+    /// triggered run or its withdrawal, or added the backfill to `backfills`. Requests are served in the order of their
+    /// ids.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) served: Timestamp,
+    /// The triggers after the first id, up to and including the second id, were cancelled before they had started.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) withdrawn: Option<(Timestamp, Timestamp)>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) backfills: Vec<Backfill>,
     /// Periods after `decided` whose occurrences have already been dropped and counted as missed, because of a pause,
@@ -339,6 +343,7 @@ impl JobState {
             is_paused: false,
             resumed: Timestamp::UNIX_EPOCH,
             served: Timestamp::UNIX_EPOCH,
+            withdrawn: None,
             backfills: Vec::new(),
             gaps: Vec::new(),
             held: None,
@@ -389,6 +394,11 @@ impl JobState {
         let since = self.held_until(at).unwrap_or(at);
         let drain_wait = self.drain.map(|(from, until)| until.min(now).duration_since(from.max(since)));
         now.duration_since(since) - drain_wait.unwrap_or_default().max(SignedDuration::ZERO)
+    }
+
+    /// Whether the record shows that the trigger with this id has never started, and never will.
+    pub(crate) fn is_withdrawn(&self, trigger: Timestamp) -> bool {
+        self.withdrawn.is_some_and(|(after, until)| after < trigger && trigger <= until)
     }
 
     pub(crate) fn open_run(&self, occurrence: Occurrence) -> Option<&OpenRun> {

@@ -30,7 +30,8 @@
 //!   policy. Waiting for an orderly drain does not make it late, and a renamed job counts as the same job.
 //! - S7: A run that fails by itself is recorded as failed, even while the term is ending. An at-least-once run that stops
 //!   for an outage is not.
-//! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt.
+//! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt. A trigger that the record
+//!   shows as withdrawn has never run.
 //! - S9: A job runs only for the times of its own timetable, and for requests that operators have made for this very
 //!   job. A job whose name is derived from its command does not catch up on times when the leader had neither that job
 //!   nor a job that it replaces.

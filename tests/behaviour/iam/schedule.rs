@@ -50,6 +50,7 @@ pub(super) async fn operates_jobs() -> Faults {
     let run = operator.trigger("sweep").await.unwrap();
     operator.wait_for_run(&run).await.unwrap();
     assert!(operator.jobs().await.unwrap()[0].paused.is_some());
+    assert!(!operator.try_pause("sweep", "ops", "a test").await.unwrap().is_own);
     operator.summary().await.unwrap();
 
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(5);

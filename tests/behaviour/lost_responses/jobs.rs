@@ -31,6 +31,9 @@ fn rows() -> Vec<Row<Action>> {
         call(CancelBackfill).after(&[Backfill]).meanwhile(&[Backfill]).returns("()").stores("3 to backfill"),
         call(Pause).returns("()").stores("paused by alice"),
         call(Pause).meanwhile(&[Resume]).returns("()").stores("no request"),
+        call(TryPause).returns("true").stores("paused by alice"),
+        call(TryPause).meanwhile(&[TryPause]).returns("true").stores("paused by alice"),
+        call(TryPause).meanwhile(&[Resume]).returns("true").stores("no request"),
         call(Resume).after(&[Pause]).returns("true").stores("no request"),
         call(Resume).after(&[Pause]).meanwhile(&[Pause]).returns("true").stores("paused by bob"),
     ]
@@ -44,6 +47,7 @@ enum Action {
     Cancel,
     CancelBackfill,
     Pause,
+    TryPause,
     Resume,
 }
 
@@ -74,6 +78,7 @@ impl Subject for Jobs {
             Cancel => Ok(format!("{} withdrawn", admin.cancel("j").await?.withdrawn.len())),
             CancelBackfill => admin.cancel_backfill("j").await.map(debug),
             Pause => admin.pause("j", client.owner(), "a test").await.map(debug),
+            TryPause => admin.try_pause("j", client.owner(), "a test").await.map(|pause| debug(pause.is_own)),
             Resume => admin.resume("j").await.map(debug),
         }
     }

@@ -40,7 +40,7 @@ fn transfers() -> Vec<Row<Action>> {
     ]
 }
 
-/// The retry of a pause or a resume undoes another operator's opposite change.
+/// The retry of a pause undoes another operator's resume. The retry of a resume leaves another operator's pause.
 fn pauses() -> Vec<Row<Action>> {
     const RELEASED_AND_PAUSED: &str = "node-1 released term 1, paused by alice";
     const HELD_AND_PAUSED: &str = "node-1 holds term 1, paused by alice";
@@ -51,7 +51,10 @@ fn pauses() -> Vec<Row<Action>> {
         call(PauseAfterTerm).returns("paused by alice").stores(HELD_AND_PAUSED),
         call(PauseAfterTerm).meanwhile(&[Resume]).returns("paused by alice").stores(HELD_AND_PAUSED),
         paused(Resume).returns("not paused").stores("node-1 holds term 1"),
-        paused(Resume).meanwhile(&[PauseAfterTerm]).returns("not paused").stores("node-1 holds term 1"),
+        paused(Resume)
+            .meanwhile(&[PauseAfterTerm])
+            .returns("paused by bob")
+            .stores("node-1 holds term 1, paused by bob"),
     ]
 }
 

@@ -1,10 +1,12 @@
 //! Jobs that run on the leader, in simulated time, which begins in 1970.
 
 mod alerts;
+mod cancelled_triggers;
 mod catch_up;
 mod drains;
 mod failures;
 mod forgotten_jobs;
+mod full_records;
 mod hard_limit;
 mod input;
 mod kept_results;
