@@ -12,6 +12,8 @@ pub(crate) const FINDINGS: u8 = 1;
 pub(crate) const UNCHANGED: u8 = 1;
 /// An error has prevented a query from being answered, or a change from being made.
 pub(crate) const UNKNOWN: u8 = 2;
+/// The work has stopped, but under a pause that another request has made.
+pub(crate) const ALREADY_PAUSED: u8 = 3;
 /// The command has reached `--restart-limit`, or has failed its `--trial`.
 pub(crate) const TOO_MANY_RESTARTS: u8 = 122;
 /// A command that runs only once was stopped, because the lock was lost or the term has ended.

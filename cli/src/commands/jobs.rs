@@ -14,7 +14,7 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
 use crate::output::Output;
-use crate::view::requests::job::{JobAction, JobRequest, StoredJobAction};
+use crate::view::requests::job::{JobAction, JobRequest, ScheduleTarget, StoredJobAction};
 use crate::view::requests::{OutcomeKind, RequestOutcome, RequestWait};
 use backfill_range::BackfillBound;
 
@@ -31,8 +31,7 @@ enum JobsCommand {
     /// Shows all jobs, and is the default. Exits with status 1 if a job is failing, behind, overdue, stalled, damaged
     /// or silenced.
     List,
-    /// Starts no further runs of a job until it is resumed. Runs in progress continue. Returns when the pause is in
-    /// effect.
+    /// Starts no further runs of a job until it is resumed, and waits until its runs and triggers have ended.
     Pause {
         /// The name of the job.
         job: String,
@@ -42,10 +41,12 @@ enum JobsCommand {
         /// Who you are. By default, your user name.
         #[arg(long, env = "USER", default_value = "unknown")]
         by: String,
-        #[command(flatten)]
-        wait: ConfirmTimeoutOptions,
+        /// How long to wait. Then the exit status is 2, and the pause stays in force. By default the leader has 30 s to
+        /// confirm the pause, and the wait for runs has no limit.
+        #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
+        timeout: Option<Duration>,
     },
-    /// Ends a pause.
+    /// Ends a pause, also if an edit of the crontab has passed it on to another job.
     Resume {
         /// The name of the job.
         job: String,
@@ -66,8 +67,9 @@ enum JobsCommand {
     Cancel {
         /// The name of the job.
         job: String,
-        #[command(flatten)]
-        wait: ConfirmTimeoutOptions,
+        /// How long the leader may take to confirm. Then the exit status is 2, and the request stays in force.
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
+        timeout: Duration,
     },
     /// Runs all occurrences of a range again, both ends included.
     Backfill {
@@ -88,13 +90,6 @@ enum JobsCommand {
     },
 }
 
-#[derive(Debug, Args)]
-struct ConfirmTimeoutOptions {
-    /// How long the leader may take to confirm. Then the exit status is 2, and the request stays in force.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::input::duration)]
-    timeout: Duration,
-}
-
 /// The output of a subcommand that acts on one job.
 #[derive(Serialize)]
 struct JobCommandReport<'a> {
@@ -109,7 +104,7 @@ struct JobCommandReport<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum JobCommandDetails<'a> {
-    Pause { is_paused: bool, is_confirmed: bool },
+    Pause { outcome: OutcomeKind, is_paused: bool, is_confirmed: bool },
     Resume { is_paused: bool },
     Run { run_id: String },
     Ended { run_id: String, result: Option<list::RunJson<'a>> },
@@ -126,32 +121,33 @@ impl JobCommandReport<'_> {
 pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptions) -> anyhow::Result<u8> {
     let name = options.name.as_str();
     let locks = connect(store).await?;
-    let admin = ScheduleAdmin::new(&locks, name)?;
+    let schedule = ScheduleTarget::new(&locks, name.into())?;
+    let admin = &schedule.admin;
 
     let command = options.command.unwrap_or(JobsCommand::List);
     let (job, (outcome, details)) = match &command {
-        JobsCommand::List => return list::run(output, &locks, &admin, name).await,
+        JobsCommand::List => return list::run(output, &locks, admin, name).await,
         JobsCommand::Trigger { job, wait: true, timeout } => {
-            return trigger_and_wait(output, &admin, name, job, *timeout).await;
+            return trigger_and_wait(output, admin, name, job, *timeout).await;
         }
         JobsCommand::Trigger { job, wait: false, .. } => {
-            let request = JobAction::Trigger.store(&admin, job, "", "").await?;
-            (job, wait_for_outcome(request, Duration::ZERO).await?)
+            let request = JobAction::Trigger.store(&schedule, job, "", "").await?;
+            (job, wait_for_outcome(request, RequestWait::silent(Duration::ZERO)).await?)
         }
-        JobsCommand::Pause { job, reason, by, wait } => {
-            let request = JobAction::Pause.store(&admin, job, by, reason).await?;
-            (job, wait_for_outcome(request, wait.timeout).await?)
+        JobsCommand::Pause { job, reason, by, timeout } => {
+            let request = JobAction::Pause.store(&schedule, job, by, reason).await?;
+            (job, wait_for_outcome(request, RequestWait::printing(output, *timeout)).await?)
         }
         JobsCommand::Resume { job } => {
-            let request = JobAction::Resume.store(&admin, job, "", "").await?;
-            (job, wait_for_outcome(request, Duration::ZERO).await?)
+            let request = JobAction::Resume.store(&schedule, job, "", "").await?;
+            (job, wait_for_outcome(request, RequestWait::silent(Duration::ZERO)).await?)
         }
-        JobsCommand::Cancel { job, wait } => {
-            let request = JobAction::Cancel.store(&admin, job, "", "").await?;
-            (job, wait_for_outcome(request, wait.timeout).await?)
+        JobsCommand::Cancel { job, timeout } => {
+            let request = JobAction::Cancel.store(&schedule, job, "", "").await?;
+            (job, wait_for_outcome(request, RequestWait::silent(*timeout)).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
-            let zone = backfill_range::time_zone(&admin, job, [*from, *until]).await?;
+            let zone = backfill_range::time_zone(admin, job, [*from, *until]).await?;
             let from = SystemTime::try_from(from.earliest(&zone)?)?;
             let until = SystemTime::try_from(until.latest(&zone)?)?;
             let runs = admin.backfill(job, from, until).await?;
@@ -171,18 +167,20 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
     Ok(outcome.exit_code())
 }
 
-/// Waits up to `limit` for the leader to confirm a stored request.
+/// Waits for the effect of a stored request.
 async fn wait_for_outcome(
-    request: JobRequest,
-    limit: Duration,
+    mut request: JobRequest,
+    wait: RequestWait,
 ) -> anyhow::Result<(RequestOutcome, JobCommandDetails<'static>)> {
-    let stored = request.stored.clone();
-    let outcome = request.outcome(RequestWait::silent(limit)).await?;
+    let outcome = request.outcome(wait).await?;
 
-    let is_confirmed = outcome.status != OutcomeKind::InProgress;
-    let details = match stored {
+    let is_confirmed = !matches!(outcome.status, OutcomeKind::InProgress | OutcomeKind::Overtaken);
+    let details = match request.stored {
         StoredJobAction::Trigger { run_id } => JobCommandDetails::Run { run_id },
-        StoredJobAction::Pause => JobCommandDetails::Pause { is_paused: true, is_confirmed },
+        StoredJobAction::Pause(_) => {
+            let is_paused = outcome.status != OutcomeKind::Overtaken;
+            JobCommandDetails::Pause { outcome: outcome.status, is_paused, is_confirmed }
+        }
         StoredJobAction::Resume { .. } => JobCommandDetails::Resume { is_paused: false },
         StoredJobAction::Cancel(Cancellation { runs, withdrawn, .. }) => {
             JobCommandDetails::Cancel { cancelled: runs, withdrawn, is_confirmed }

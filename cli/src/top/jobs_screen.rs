@@ -92,7 +92,7 @@ impl JobsScreen {
 
         tokio::spawn(async move {
             let result = match schedule.send_request(action, &job, &default_operator_name(), "").await {
-                Ok(request) => request.outcome(RequestWait::in_background(show.clone())).await,
+                Ok(mut request) => request.outcome(RequestWait::in_background(show.clone())).await,
                 Err(error) => Err(error.into()),
             };
             show(result.unwrap_or_else(|error| RequestOutcome::failed(&error)));

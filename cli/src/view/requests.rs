@@ -4,6 +4,7 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | What does a request write, and when has its effect happened? | [`election`], [`job`], [`shards`] |
+//! | When has a paused job stopped working? | [`job_pause`] |
 //! | Does the leader obey a request to step down? | [`step_down`] |
 //! | How long does a request wait? | [`wait`] |
 //! | How can a request end? | [`outcome`] |
@@ -12,6 +13,7 @@
 mod background;
 mod election;
 pub(crate) mod job;
+mod job_pause;
 mod outcome;
 pub(crate) mod shards;
 mod step_down;

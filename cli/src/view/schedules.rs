@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::schedule::{JobStatus, ScheduleAdmin};
+use dynamo_elector::schedule::JobStatus;
 use dynamo_elector::{Error, Key, LockClient};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
-use super::requests::job::{JobAction, JobRequest};
+use super::requests::job::{JobAction, JobRequest, ScheduleTarget};
 use super::snapshot::ElectionSnapshot;
 
 /// The shortest delay between two reads of a schedule.
@@ -32,7 +32,7 @@ pub(crate) struct TrackedSchedules {
 
 #[derive(Debug)]
 pub(crate) struct TrackedSchedule {
-    admin: ScheduleAdmin,
+    target: ScheduleTarget,
     latest: watch::Sender<JobsSnapshot>,
     /// The earliest time of the next read. This mutex is held during a read.
     next_read: Arc<tokio::sync::Mutex<Instant>>,
@@ -61,8 +61,8 @@ impl TrackedSchedules {
         for (name, key) in elections {
             if let Some(schedule) = known.get(&name) {
                 tracked.insert(name, Arc::clone(schedule));
-            } else if let Ok(admin) = ScheduleAdmin::new(locks, key) {
-                tracked.insert(name, Arc::new(TrackedSchedule::new(admin, self.changed.clone())));
+            } else if let Ok(target) = ScheduleTarget::new(locks, key) {
+                tracked.insert(name, Arc::new(TrackedSchedule::new(target, self.changed.clone())));
             }
         }
     }
@@ -92,9 +92,9 @@ impl TrackedSchedules {
 }
 
 impl TrackedSchedule {
-    fn new(admin: ScheduleAdmin, changed: watch::Sender<u64>) -> Self {
+    fn new(target: ScheduleTarget, changed: watch::Sender<u64>) -> Self {
         let next_read = Arc::new(tokio::sync::Mutex::new(Instant::now()));
-        Self { admin, latest: watch::Sender::default(), next_read, changed }
+        Self { target, latest: watch::Sender::default(), next_read, changed }
     }
 
     pub(crate) fn latest(&self) -> JobsSnapshot {
@@ -118,7 +118,7 @@ impl TrackedSchedule {
 
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            let snapshot = match this.admin.jobs().await {
+            let snapshot = match this.target.admin.jobs().await {
                 Ok(jobs) => JobsSnapshot { jobs: jobs.into(), read_at: Some(now), error: None },
                 Err(error) => JobsSnapshot { error: Some(error.to_string()), ..this.latest() },
             };
@@ -138,7 +138,7 @@ impl TrackedSchedule {
         by: &str,
         reason: &str,
     ) -> Result<JobRequest, Error> {
-        let result = action.store(&self.admin, job, by, reason).await;
+        let result = action.store(&self.target, job, by, reason).await;
         *self.next_read.lock().await = Instant::now();
         result
     }

@@ -28,7 +28,7 @@ const VIEWS: [&str; 4] = ["watch billing", "watch", "ui --listen unix:http", "to
 
 /// Commands for an election with two candidates. The commands in this list and in the next three lists run
 /// sequentially, in the listed order.
-const OF_ELECTIONS: [&str; 13] = [
+const OF_ELECTIONS: [&str; 14] = [
     "status billing --verify",
     "is-leader billing --owner one",
     "hand-off billing --wait 20s",
@@ -38,6 +38,7 @@ const OF_ELECTIONS: [&str; 13] = [
     "list --all",
     "doctor billing --fence-record",
     "pause billing --yes --keep-leader",
+    "resume billing",
     "pause billing --yes",
     "unlock billing --yes",
     "resume billing",

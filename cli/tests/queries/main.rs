@@ -15,6 +15,7 @@ mod findings;
 mod history;
 mod hostile;
 mod instructions;
+mod job_costs;
 mod jobs;
 mod later_terms;
 mod location;

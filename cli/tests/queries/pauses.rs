@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, exit, on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, exit, on_terminal, wait_until};
 
+use crate::support::shut_down;
 use crate::viewer::Viewer;
 
 #[test]
@@ -21,7 +22,8 @@ fn second_operator_learns_whose_pause_it_is() {
     // different CI pipelines may use the same values.
     for options in ["--by bob", "--by ci --reason migration-1", "--keep-leader"] {
         let _case = case!(options);
-        let second_pause = table.run(&format!("pause e -y {options}")).ok().stdout;
+        let second_pause = table.run(&format!("pause e -y {options}")).ends_with(exit::ALREADY_PAUSED).stdout;
+        assert_lacks(&second_pause, "resume");
         assert_contains(&second_pause, "already paused by ci");
         assert_contains(&second_pause, "migration-1");
     }
@@ -31,6 +33,36 @@ fn second_operator_learns_whose_pause_it_is() {
     assert_contains(&resumed, "migration-1");
     table.wait_for_line("output", "the pause by ci has ended: migration-1");
     assert_eq!(table.run("resume e").ok().stdout, "e: not paused\n");
+}
+
+#[test]
+fn one_of_two_racers_gets_the_pause_although_responses_are_lost() {
+    let remote = Remote::start();
+    let table = &remote.place;
+    table.write("crontab", "#: name=j\n@manually true\n");
+    let cron = table.with_timing("aggressive").cron(&[]);
+    wait_until("the job", || table.run("jobs e list").code == 0);
+    shut_down(cron);
+
+    for line in ["pause e --yes --by ci", "jobs e pause j --reason migration --by ci"] {
+        let _case = case!(line);
+        let mut lost = 0;
+        remote.rule(move |request| {
+            if request.operation() != Some("UpdateItem") || lost == 2 {
+                return Fate::Delivered;
+            }
+            lost += 1;
+            Fate::ResponseLost
+        });
+
+        // With this lease, a write is resent several times.
+        let words: Vec<&str> = ["--lease", "20s"].into_iter().chain(line.split(' ')).collect();
+        let racers = [(); 2].map(|()| Running::start(remote.command(&words)));
+
+        let mut statuses = racers.map(|mut racer| racer.code());
+        statuses.sort_unstable();
+        assert_eq!(statuses, [0, exit::ALREADY_PAUSED]);
+    }
 }
 
 #[test]

@@ -19,6 +19,8 @@ enum Situation {
     PlainLock,
     /// There is a standby, and the leader's work ignores the stop signal.
     LongDrain,
+    /// Another operator has paused the election, and has let the leader stay.
+    Paused,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -54,6 +56,7 @@ impl Request {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Outcome {
     Done,
+    AlreadyPaused,
     InProgress,
     Overtaken,
     Refused,
@@ -63,6 +66,7 @@ impl Outcome {
     fn json_field(self) -> &'static str {
         match self {
             Self::Done => r#""outcome":"done""#,
+            Self::AlreadyPaused => r#""outcome":"already_paused""#,
             Self::InProgress => r#""outcome":"in_progress""#,
             Self::Overtaken => r#""outcome":"overtaken""#,
             Self::Refused => r#""outcome":"refused""#,
@@ -74,6 +78,7 @@ impl Outcome {
             Self::Done => 0,
             Self::Overtaken | Self::Refused => 1,
             Self::InProgress => 2,
+            Self::AlreadyPaused => 3,
         }
     }
 
@@ -81,6 +86,7 @@ impl Outcome {
     fn label(self) -> &'static str {
         match self {
             Self::Done => "Done: ",
+            Self::AlreadyPaused => "Not your pause: ",
             Self::InProgress => "In progress: ",
             Self::Overtaken => "Not done: ",
             Self::Refused => "Refused: ",
@@ -101,7 +107,8 @@ const fn case(situation: Situation, request: Request, outcome: Outcome, message:
     Case { situation, request, outcome, message }
 }
 
-const CASES: [Case; 25] = [
+const CASES: [Case; 26] = [
+    case(Situation::Paused, Request::Pause, Outcome::AlreadyPaused, "already paused by bob"),
     case(Situation::DeadLeader, Request::HandOff, Outcome::InProgress, "web-1 sends no heartbeats"),
     case(Situation::DeadLeader, Request::Resign, Outcome::InProgress, "web-1 sends no heartbeats"),
     case(Situation::DeadLeader, Request::Transfer, Outcome::Refused, "web-2 did not accept"),
@@ -182,7 +189,7 @@ impl Trial {
         place.write("stubborn", "trap '' TERM; . ./work");
 
         let line = match case.situation {
-            Situation::Standby | Situation::Alone => "run e -- sh work",
+            Situation::Standby | Situation::Alone | Situation::Paused => "run e -- sh work",
             // The test kills this leader, and the lease must stay unreleased. With `run` instead of `serve`, a
             // surviving guard process would release the lease.
             Situation::DeadLeader => "serve e --listen unix:leader --on-elected echo>>started",
@@ -198,6 +205,9 @@ impl Trial {
         }
         if case.request == Request::Resume {
             place.run("pause e --yes --keep-leader").ok();
+        }
+        if case.situation == Situation::Paused {
+            place.run("pause e --yes --keep-leader --by bob").ok();
         }
         Self { case, holder: Some(holder), _standby: standby, place }
     }

@@ -86,7 +86,7 @@ fn start_paused_job_with_a_run(place: &Place) -> Serving {
 
     place.run("jobs e trigger j").ok();
     place.wait_for_line("began", "");
-    place.run("jobs e pause j --reason migration").ok();
+    place.run("jobs e pause j --reason migration --timeout 0s").ends_with(2);
     assert_eq!(job(place)["running"][0]["state"], "running");
     scheduler
 }

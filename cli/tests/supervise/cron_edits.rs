@@ -147,6 +147,52 @@ fn inherited_pause_is_trouble_until_an_operator_confirms_it() {
     place.run("jobs e list").ok();
 }
 
+/// Pauses the only job of a crontab, and edits the crontab. Returns the job's old and new name.
+fn pause_and_edit(place: &Place, cron: &Running, edited: &str) -> (String, String) {
+    let old_name = job_name(place, 0);
+    place.run(&format!("jobs e pause {old_name} --reason broken --by ada")).ok();
+
+    reload(place, cron, edited);
+    let new_name = job_name(place, 0);
+    wait_until("the pause of the new job", || job(place, &new_name)["paused"]["by"] == "ada");
+    (old_name, new_name)
+}
+
+#[test]
+fn resume_of_the_old_name_ends_the_pause_that_an_edit_has_passed_on() {
+    for edited in [format!("{FAR_FUTURE} ./report --fixed"), format!("#: name=report\n{FAR_FUTURE} ./report")] {
+        let _case = case!(edited);
+        let (place, cron) = start_cron(&format!("{FAR_FUTURE} ./report"), &[]);
+        let (old_name, new_name) = pause_and_edit(&place, &cron, &edited);
+
+        let resumed = place.run(&format!("jobs e resume {old_name}")).ok();
+
+        assert_contains(resumed.stdout, &format!("resumed {new_name}"));
+        assert_eq!(job(&place, &new_name)["condition"], "well");
+    }
+}
+
+#[test]
+fn resume_of_the_old_name_leaves_a_confirmed_pause() {
+    let (place, cron) = start_cron(&format!("{FAR_FUTURE} ./report"), &[]);
+    let (old_name, new_name) = pause_and_edit(&place, &cron, &format!("{FAR_FUTURE} ./report --fixed"));
+    place.run(&format!("jobs e pause {new_name} --reason broken")).ok();
+
+    assert_contains(place.run(&format!("jobs e resume {old_name}")).ok().stdout, "was not paused");
+
+    assert_eq!(job(&place, &new_name)["condition"], "paused");
+}
+
+#[test]
+fn pipeline_with_the_old_name_does_not_take_over_a_pause_that_an_edit_has_passed_on() {
+    let (place, cron) = start_cron(&format!("{FAR_FUTURE} ./report"), &[]);
+    let (old_name, new_name) = pause_and_edit(&place, &cron, &format!("{FAR_FUTURE} ./report --fixed"));
+
+    let refused = place.run(&format!("jobs e pause {old_name} --reason migration")).ends_with(2);
+
+    assert_contains(refused.stderr, &new_name);
+}
+
 /// Two unnamed crontab lines are edited together. The leader can't tell which new line replaces which old line, because
 /// the two share a schedule, or both get a new schedule.
 #[test]

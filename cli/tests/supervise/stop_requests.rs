@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, case};
-use dynamo_elector_rig::cli::{Place, Running, built_program, wait_until};
+use dynamo_elector_rig::cli::{Place, Running, built_program, exit, wait_until};
 
 /// Work that ignores the stop signal, and writes until it is killed or the file `finish` exists.
 const STUBBORN: &str = "trap '' TERM; while [ ! -e finish ]; do echo >> log; sleep 0.05; done";
@@ -74,7 +74,7 @@ fn assert_stops(service: Service, requests: &str) {
 
 #[test]
 fn no_work_writes_after_a_request_to_stop_has_succeeded() {
-    let cases = STOPS.into_iter().chain([(Service::Run, "unlock e --yes && pause e --yes")]);
+    let cases = STOPS.into_iter().chain([(Service::Run, "unlock e --yes --fencing-token 1 && pause e --yes")]);
     concurrently(cases, |(service, requests)| assert_stops(service, requests));
 }
 
@@ -104,7 +104,8 @@ fn wait_can_be_bounded_and_the_request_stays_in_force() {
         let mut unbounded = place.logged(place.command(request));
         place.wait_for_line("output", "waiting: the work of");
         place.write("finish", "");
-        assert_eq!(unbounded.code(), 0);
+        let is_second_pause_of_election = request.starts_with("pause");
+        assert_eq!(unbounded.code(), if is_second_pause_of_election { exit::ALREADY_PAUSED } else { 0 });
     });
 }
 
@@ -146,8 +147,7 @@ fn work_that_pauses_itself_does_not_wait_for_itself() {
 fn requests_that_leave_work_running_say_so() {
     let cases = [
         (Service::Run, "pause e --yes --keep-leader", "web-1 leads until its term ends"),
-        (Service::Run, "unlock e --yes", "This has not stopped web-1"),
-        (Service::Cron, "jobs e pause long --reason test", "a run in progress has not stopped"),
+        (Service::Run, "unlock e --yes --fencing-token 1", "This has not stopped web-1"),
         (Service::Cron, "jobs e cancel-backfill long", "are not stopped"),
     ];
     concurrently(cases, |(service, request, warning)| {

@@ -59,9 +59,8 @@ pub(super) async fn time_zone(
     }
 
     // The timetable of a cron job has the form `cron EXPRESSION ZONE`.
-    let jobs = admin.jobs().await?;
-    let timetable = jobs.iter().find(|status| status.name == job).map(|status| status.timetable.as_str());
-    let cron = timetable.and_then(|text| text.strip_prefix("cron "));
+    let status = admin.job(job).await?;
+    let cron = status.as_ref().and_then(|status| status.timetable.strip_prefix("cron "));
     let Some((_, zone)) = cron.and_then(|text| text.rsplit_once(' ')) else { return Ok(TimeZone::UTC) };
 
     TimeZone::get(zone)

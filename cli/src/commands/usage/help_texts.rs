@@ -150,6 +150,9 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
                 codes.push(("1", meaning));
             }
             codes.push(("2", "Unknown: a wrong argument, a DynamoDB error, or a timeout"));
+            if matches!(path, "pause" | "jobs pause") {
+                codes.push(("3", "It was already paused, and that pause stays"));
+            }
             codes
         }
     }
@@ -169,6 +172,7 @@ fn meaning_of_status_1(path: &str) -> Option<&'static str> {
         "unlock" => "No such name, you answered no, or another term has begun",
         "repair" | "retire" => "No such name, or you answered no",
         "jobs" | "jobs list" => "A job is unhealthy, or there are no jobs",
+        "jobs pause" => "Somebody resumed the job",
         "jobs trigger" => "With --wait: the run did not succeed",
         "jobs cancel" => "There was nothing to cancel",
         "shards owner" => "The shard has no owner",

@@ -48,7 +48,7 @@ const FORMS: &[JobActionForm] = &[
         action: JobAction::Pause,
         id: "pause",
         title: "Pause the job",
-        effect: "Due runs are skipped. A run in progress is not stopped.",
+        effect: "Due runs are skipped. A run in progress may finish.",
     },
     JobActionForm {
         action: JobAction::Resume,
@@ -148,14 +148,16 @@ pub(super) async fn submit(
 
     let by = fields.get("by").unwrap_or_default().trim();
     let reason = fields.get("reason").unwrap_or_default().trim();
-    let request = schedule.send_request(form.action, job, by, reason).await.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
-        _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
-    })?;
+    let mut request =
+        schedule.send_request(form.action, job, by, reason).await.map_err(|error| match error.kind() {
+            ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
+            _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
+        })?;
 
     let subject =
         RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
-    let tracked = pages.view.requests.follow(&election.name, subject, |wait| request.outcome(wait));
+    let tracked =
+        pages.view.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
     tracked.map_err(election_actions::too_many_requests)?;
     Ok(Redirect::to(&link(&election.name, job)))
 }

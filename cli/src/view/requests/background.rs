@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
 use super::job::JobAction;
-use super::outcome::{OutcomeKind, RequestOutcome};
+use super::outcome::RequestOutcome;
 use super::shards::GroupChange;
 use super::wait::RequestWait;
 use crate::output::ErrorText;
@@ -65,9 +65,9 @@ impl TrackedRequest {
         self.ended.is_some_and(|ended| ended.elapsed() > read_age)
     }
 
-    /// Whether the request was [done](OutcomeKind::Done) before a read that is `read_age` old.
+    /// Whether the request had its effect before a read that is `read_age` old.
     pub(crate) fn was_done_before(&self, read_age: Duration) -> bool {
-        self.answer.outcome.status == OutcomeKind::Done && self.has_ended_before(read_age)
+        self.answer.outcome.is_in_effect() && self.has_ended_before(read_age)
     }
 
     /// Whether the election has left the state that the outcome describes.

@@ -6,26 +6,20 @@ use std::time::Duration;
 use anyhow::Context;
 use dynamo_elector::{Error, ErrorKind, Handoff, Instruction, Key, LockClient, LockRecord, Operator};
 use futures::FutureExt;
-use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
+use uuid::Uuid;
 
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::step_down::{LeaderReaction, StepDownTracker, why_ignored};
 use super::wait::RequestWait;
-use crate::output::{ago, ms_since, shell_quote, store_time};
+use crate::output::{ago, ms_since, shell_quote};
 use crate::supervisor::AncestorLeases;
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::record::{author, title_of};
 use crate::view::same_name::{SameNameGroup, hint_at_working_group, working_group_text};
 use crate::view::slow_stop;
-
-/// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
-/// the same time.
-const RETRY_READS_FOR: Duration = Duration::from_secs(15);
-/// By how much two readings of a corrected clock may contradict their order.
-const CLOCK_JITTER: SignedDuration = SignedDuration::from_millis(20);
 
 /// A change that applies to a whole election, regardless of which process leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -116,7 +110,8 @@ impl ElectionRequest {
         key: Key,
         wait: RequestWait,
     ) -> anyhow::Result<OutcomeWithRecord> {
-        let mut operator = locks.operator(&self.by).wait(wait.limit);
+        let pause_id = Uuid::new_v4().simple().to_string();
+        let mut operator = locks.operator(&self.by).wait(wait.limit).pause_id(&pause_id);
         if let Some(reason) = &self.reason {
             operator = operator.reason(reason);
         }
@@ -124,7 +119,7 @@ impl ElectionRequest {
             operator = operator.only_term(term);
         }
 
-        let mut runner = ElectionRequestRunner { locks, key, request: self, began: store_time::now(), wait };
+        let mut runner = ElectionRequestRunner { locks, key, request: self, pause_id, wait };
         match runner.send(&operator).await {
             Ok(answer) => Ok(answer),
             Err(error) => runner.refusal(error).await,
@@ -136,7 +131,8 @@ struct ElectionRequestRunner {
     locks: LockClient,
     key: Key,
     request: ElectionRequest,
-    began: Timestamp,
+    /// The id of the pause that this request makes, if it makes one.
+    pause_id: String,
     wait: RequestWait,
 }
 
@@ -157,21 +153,21 @@ impl ElectionRequestRunner {
             ElectionChange::PauseAfterTerm => {
                 let record = operator.pause_after_term(key).await?;
                 let had_leader = !Liveness::of(&record).is_vacant();
-                self.check_group_after_pause(paused_after_term(self.paused_text(&record), record), had_leader).await
+                self.check_group_after_pause(paused_after_term(self.pause_in_force(&record), record), had_leader).await
             }
             ElectionChange::Resume => self.resume(operator).await,
         }
     }
 
-    /// Says whose pause is in force. If the election was paused before this request, that earlier pause has stayed.
-    fn paused_text(&self, record: &LockRecord) -> String {
-        let Some(pause) = record.pause() else { return "paused".to_owned() };
-        // Two pipelines may give the same name and the same reason.
-        let is_earlier = pause.at.parse().is_ok_and(|at: Timestamp| self.began.duration_since(at) > CLOCK_JITTER);
-        if is_earlier || pause.by != self.request.by || pause.reason != self.request.reason {
-            return format!("already {}, and the first resume ends the pause for everybody", describe_pause(pause));
+    /// Says whose pause `record` has, as the outcome that this request has once the work has stopped.
+    fn pause_in_force(&self, record: &LockRecord) -> RequestOutcome {
+        match record.pause() {
+            Some(pause) if pause.id == self.pause_id => RequestOutcome::done(format!("paused by {}", pause.by)),
+            Some(pause) => {
+                RequestOutcome::new(OutcomeKind::AlreadyPaused, format!("already {}", describe_pause(pause)))
+            }
+            None => RequestOutcome::pause_ended(),
         }
-        format!("paused by {}", pause.by)
     }
 
     /// Turns a successful pause into a refusal if a group of shards does work under the same name.
@@ -180,7 +176,7 @@ impl ElectionRequestRunner {
         mut answer: OutcomeWithRecord,
         had_leader: bool,
     ) -> anyhow::Result<OutcomeWithRecord> {
-        if answer.outcome.status != OutcomeKind::Done {
+        if !answer.outcome.is_in_effect() {
             return Ok(answer);
         }
 
@@ -199,9 +195,12 @@ impl ElectionRequestRunner {
         // This read only serves the message. Unlike the operator's requests it is not retried, so it may fail.
         let before = self.locks.get(&self.key).await.ok().flatten();
         let record = operator.resume(self.key.clone()).await?;
-        let mut outcome = match before.as_ref().and_then(LockRecord::pause) {
-            Some(pause) => RequestOutcome::done(format!("not paused any more; it was {}", describe_pause(pause))),
-            None => RequestOutcome::done("not paused"),
+        let mut outcome = match (before.as_ref().and_then(LockRecord::pause), record.pause()) {
+            (_, Some(later)) => RequestOutcome::done(format!("resumed, but since then {}", describe_pause(later))),
+            (Some(pause), None) => {
+                RequestOutcome::done(format!("not paused any more; it was {}", describe_pause(pause)))
+            }
+            (None, None) => RequestOutcome::done("not paused"),
         };
 
         // The election is resumed in any case, so a group that can't be read is no failure.
@@ -218,9 +217,10 @@ impl ElectionRequestRunner {
         let message = &outcome.message;
         match group {
             SameNameGroup::Absent | SameNameGroup::Unreadable => outcome,
-            SameNameGroup::Idle => RequestOutcome::done(format!(
-                "{message}; this does not apply to the group of shards with the same name, which is idle now"
-            )),
+            SameNameGroup::Idle => RequestOutcome::new(
+                outcome.status,
+                format!("{message}; this does not apply to the group of shards with the same name, which is idle now"),
+            ),
             SameNameGroup::Working => {
                 let group = working_group_text(self.key.partition());
                 RequestOutcome::refused(ErrorKind::Refused, format!("{message}, but {group}"))
@@ -253,7 +253,6 @@ impl ElectionRequestRunner {
     /// Waits until the term in a paused record is over. That proves that the work has stopped, because a leader stops
     /// its work before it releases the lease, and before the lease expires.
     async fn wait_until_stopped(&mut self, mut record: LockRecord) -> anyhow::Result<OutcomeWithRecord> {
-        let paused = self.paused_text(&record);
         let leader = title_of(&record);
         let is_own_work = AncestorLeases::inherited().owners(self.key.partition()).any(|owner| owner == record.owner());
         let mut tracker = StepDownTracker::new(&record);
@@ -261,15 +260,19 @@ impl ElectionRequestRunner {
         let outcome = loop {
             let reaction = tracker.observe(&record);
             if record.pause().is_none() || reaction == LeaderReaction::Replaced {
-                break RequestOutcome::new(OutcomeKind::Overtaken, "somebody has ended the pause, so the work goes on");
+                break RequestOutcome::pause_ended();
             }
+
+            let RequestOutcome { status, message: paused, .. } = self.pause_in_force(&record);
             let running = match reaction {
-                LeaderReaction::Released if record.step_down_request().is_none() => break RequestOutcome::done(paused),
+                LeaderReaction::Released if record.step_down_request().is_none() => {
+                    break RequestOutcome::new(status, paused);
+                }
                 LeaderReaction::Released => {
-                    break RequestOutcome::done(format!("{paused}; {leader} has stopped its work"));
+                    break RequestOutcome::new(status, format!("{paused}; {leader} has stopped its work"));
                 }
                 LeaderReaction::Expired => {
-                    break RequestOutcome::done(format!("{paused}; the lease of {leader} has expired"));
+                    break RequestOutcome::new(status, format!("{paused}; the lease of {leader} has expired"));
                 }
                 LeaderReaction::Ignores => {
                     break RequestOutcome::refused(
@@ -297,7 +300,7 @@ impl ElectionRequestRunner {
             }
 
             self.report(running, &record);
-            record = self.read_again().await?.context("the record was deleted")?;
+            record = self.wait.read_again(&self.locks, &self.key).await?.context("the record was deleted")?;
         };
         Ok(OutcomeWithRecord::unwatched(outcome, record))
     }
@@ -305,18 +308,6 @@ impl ElectionRequestRunner {
     fn report(&mut self, progress: String, record: &LockRecord) {
         let progress = if slow_stop::is_overdue(record) { with_ways_out(progress, record) } else { progress };
         self.wait.report(&progress);
-    }
-
-    async fn read_again(&self) -> Result<Option<LockRecord>, Error> {
-        let began = Instant::now();
-        loop {
-            self.wait.until_next_poll().await;
-            let result = self.locks.get(&self.key).await;
-            let is_transient = result.as_ref().is_err_and(|error| error.kind().is_transient());
-            if !is_transient || began.elapsed() >= RETRY_READS_FOR || self.wait.is_over() {
-                return result;
-            }
-        }
     }
 
     async fn move_leadership(
@@ -413,7 +404,8 @@ impl ElectionRequestRunner {
     }
 }
 
-fn paused_after_term(paused: String, record: LockRecord) -> OutcomeWithRecord {
+fn paused_after_term(pause_in_force: RequestOutcome, record: LockRecord) -> OutcomeWithRecord {
+    let RequestOutcome { status, message: paused, .. } = pause_in_force;
     let leader = title_of(&record);
     let message = if record.is_released() {
         paused
@@ -424,7 +416,7 @@ fn paused_after_term(paused: String, record: LockRecord) -> OutcomeWithRecord {
     } else {
         format!("{paused}; {leader} keeps its term, if it is still running")
     };
-    OutcomeWithRecord::unwatched(RequestOutcome::done(message), record)
+    OutcomeWithRecord::unwatched(RequestOutcome::new(status, message), record)
 }
 
 /// Says who has paused an election, when and why, such as `paused by alice 3 min ago (new kernel)`.

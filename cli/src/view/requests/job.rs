@@ -1,13 +1,33 @@
 //! Requests that concern one scheduled job.
 
+use std::time::Duration;
+
 use anyhow::Context;
-use dynamo_elector::schedule::{Cancellation, JobStatus, RunState, ScheduleAdmin};
-use dynamo_elector::{Error, ErrorKind};
+use dynamo_elector::schedule::{Cancellation, JobPause, JobStatus, ScheduleAdmin};
+use dynamo_elector::{Error, ErrorKind, Key, LockClient};
 use tokio::time::timeout;
 
+use super::job_pause::wait_until_stopped;
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::wait::RequestWait;
 use crate::output::format_duration;
+
+/// How long the leader may take to confirm a request, if the wait has no limit.
+const CONFIRMATION_LIMIT: Duration = Duration::from_secs(30);
+
+/// The schedule that a request concerns, and its election.
+#[derive(Debug, Clone)]
+pub(crate) struct ScheduleTarget {
+    pub(crate) admin: ScheduleAdmin,
+    pub(super) locks: LockClient,
+    pub(super) election: Key,
+}
+
+impl ScheduleTarget {
+    pub(crate) fn new(locks: &LockClient, election: Key) -> Result<Self, Error> {
+        Ok(Self { admin: ScheduleAdmin::new(locks, election.clone())?, locks: locks.clone(), election })
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobAction {
@@ -35,21 +55,19 @@ impl JobAction {
     /// Writes the request to the table. Only a pause records `by` and `reason`.
     pub(crate) async fn store(
         self,
-        admin: &ScheduleAdmin,
+        schedule: &ScheduleTarget,
         job: &str,
         by: &str,
         reason: &str,
     ) -> Result<JobRequest, Error> {
+        let admin = &schedule.admin;
         let stored = match self {
             Self::Trigger => StoredJobAction::Trigger { run_id: admin.trigger(job).await? },
-            Self::Pause => {
-                admin.pause(job, by, reason).await?;
-                StoredJobAction::Pause
-            }
-            Self::Resume => StoredJobAction::Resume { was_paused: admin.resume(job).await? },
+            Self::Pause => StoredJobAction::Pause(admin.try_pause(job, by, reason).await?),
+            Self::Resume => StoredJobAction::Resume { resumed_jobs: admin.end_pauses(job).await? },
             Self::Cancel => StoredJobAction::Cancel(admin.cancel(job).await?),
         };
-        Ok(JobRequest { admin: admin.clone(), job: job.to_owned(), stored })
+        Ok(JobRequest { schedule: schedule.clone(), job: job.to_owned(), stored })
     }
 }
 
@@ -57,80 +75,84 @@ impl JobAction {
 #[derive(Debug, Clone)]
 pub(crate) enum StoredJobAction {
     Trigger { run_id: String },
-    Pause,
-    Resume { was_paused: bool },
+    Pause(JobPause),
+    Resume { resumed_jobs: Vec<String> },
     Cancel(Cancellation),
 }
 
 /// A request that is in the table. The leader may not have seen it yet.
 pub(crate) struct JobRequest {
-    admin: ScheduleAdmin,
+    schedule: ScheduleTarget,
     job: String,
     pub(crate) stored: StoredJobAction,
 }
 
 impl JobRequest {
-    pub(crate) async fn outcome(self, wait: RequestWait) -> anyhow::Result<RequestOutcome> {
-        match &self.stored {
+    /// Waits for the effect of the request. A cancellation in [`stored`](Self::stored) then lists the triggers that the
+    /// leader has withdrawn as such.
+    pub(crate) async fn outcome(&mut self, mut wait: RequestWait) -> anyhow::Result<RequestOutcome> {
+        match &mut self.stored {
             StoredJobAction::Trigger { run_id } => {
                 Ok(RequestOutcome::new(OutcomeKind::Accepted, format!("the leader will run {run_id}")))
             }
-            StoredJobAction::Resume { was_paused: true } => Ok(RequestOutcome::done("resumed")),
-            StoredJobAction::Resume { was_paused: false } => Ok(RequestOutcome::done("was not paused")),
-            StoredJobAction::Pause => confirm(wait, "the pause", "runs may still start", self.until_paused()).await,
+            StoredJobAction::Resume { resumed_jobs } => Ok(RequestOutcome::done(resumed_text(&self.job, resumed_jobs))),
+            StoredJobAction::Pause(pause) => wait_until_stopped(&self.schedule, &self.job, pause, wait).await,
             StoredJobAction::Cancel(cancellation)
                 if cancellation.runs.is_empty() && cancellation.withdrawn.is_empty() =>
             {
                 Ok(RequestOutcome::refused(ErrorKind::Refused, "no run or trigger to cancel"))
             }
             StoredJobAction::Cancel(cancellation) => {
-                confirm(wait, "the cancellation", "the run may still go on", self.until_ended(cancellation)).await
+                let ended = until_ended(&self.schedule.admin, cancellation);
+                confirm(&mut wait, "the cancellation", "the run may still go on", ended).await
             }
         }
     }
+}
 
-    async fn until_paused(&self) -> Result<String, Error> {
-        self.admin.wait_until_paused(&self.job).await?;
+fn resumed_text(job: &str, resumed_jobs: &[String]) -> String {
+    let describe = |name: &String| {
+        if name == job { "resumed".to_owned() } else { format!("resumed {name}, which had inherited the pause") }
+    };
+    let parts: Vec<String> = resumed_jobs.iter().map(describe).collect();
+    if parts.is_empty() { "was not paused".to_owned() } else { parts.join("; ") }
+}
 
-        let jobs = self.admin.jobs().await?;
-        let mut open_runs = jobs.iter().filter(|job| job.name == self.job).flat_map(|job| &job.open);
-        if open_runs.any(|run| run.state == RunState::Running) {
-            return Ok("paused, but a run in progress has not stopped: wait for that run, or cancel it".to_owned());
-        }
-        Ok("paused".to_owned())
-    }
-
-    async fn until_ended(&self, cancellation: &Cancellation) -> Result<String, Error> {
-        let mut ends = Vec::new();
-        for run_id in &cancellation.runs {
-            match self.admin.wait_for_run(run_id).await {
-                Ok(run) => ends.push(format!("{run_id} {}", run.state)),
-                // The job's record keeps only the last five runs that have ended.
-                Err(error) if error.kind() == ErrorKind::InvalidInput => ends.push(format!("{run_id} ended")),
-                Err(error) => return Err(error),
+async fn until_ended(admin: &ScheduleAdmin, cancellation: &mut Cancellation) -> Result<RequestOutcome, Error> {
+    let mut ends = Vec::new();
+    for run_id in cancellation.runs.clone() {
+        match admin.wait_for_run(&run_id).await {
+            Ok(run) if run.attempts == 0 => {
+                cancellation.runs.retain(|other| *other != run_id);
+                cancellation.withdrawn.push(run_id);
             }
+            Ok(run) => ends.push(format!("{run_id} {}", run.state)),
+            // The job's record keeps only the last five runs that have ended.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => ends.push(format!("{run_id} ended")),
+            Err(error) => return Err(error),
         }
-        for run_id in &cancellation.withdrawn {
-            ends.push(format!("{run_id} withdrawn"));
-        }
-        Ok(ends.join(", "))
     }
+    for run_id in &cancellation.withdrawn {
+        ends.push(format!("{run_id} withdrawn"));
+    }
+    Ok(RequestOutcome::done(ends.join(", ")))
 }
 
 /// Waits until the leader has carried out a request. For the messages, `request` names the request, and `risk` says
 /// what can still happen until the leader has confirmed it.
-async fn confirm(
-    mut wait: RequestWait,
+pub(super) async fn confirm(
+    wait: &mut RequestWait,
     request: &str,
     risk: &str,
-    confirmation: impl Future<Output = Result<String, Error>> + Send,
+    confirmation: impl Future<Output = Result<RequestOutcome, Error>> + Send,
 ) -> anyhow::Result<RequestOutcome> {
     let unconfirmed = format!("{request} is stored, but no leader has confirmed it");
     wait.report(&format!("{unconfirmed} yet: {risk}"));
-    match timeout(wait.limit, confirmation).await {
-        Ok(result) => Ok(RequestOutcome::done(result.with_context(|| format!("{request} was stored, but {risk}"))?)),
-        Err(_) => {
-            Ok(RequestOutcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(wait.limit))))
-        }
-    }
+
+    let time_left = wait.time_left();
+    let Ok(result) = timeout(time_left.unwrap_or(CONFIRMATION_LIMIT), confirmation).await else {
+        let limit = if time_left.is_some() { wait.limit } else { CONFIRMATION_LIMIT };
+        return Ok(RequestOutcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(limit))));
+    };
+    result.with_context(|| format!("{request} was stored, but {risk}"))
 }

@@ -11,6 +11,8 @@ use crate::output::ErrorText;
 pub(crate) enum OutcomeKind {
     /// The effect has happened. For a request that stops work, that work has stopped.
     Done,
+    /// The work has stopped, but the pause in force is that of another request.
+    AlreadyPaused,
     /// The request is stored, and its effect is not waited for. A backfill is an example.
     Accepted,
     /// The request stays in force, but its effect has not happened yet.
@@ -46,6 +48,10 @@ impl RequestOutcome {
         Self::new(OutcomeKind::InProgress, message)
     }
 
+    pub(super) fn pause_ended() -> Self {
+        Self::new(OutcomeKind::Overtaken, "somebody has ended the pause, so the work goes on")
+    }
+
     pub(super) fn refused(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { status: OutcomeKind::Refused, message: message.into(), error_kind: Some(kind.as_str()) }
     }
@@ -59,6 +65,11 @@ impl RequestOutcome {
         self.error_kind.map(|kind| ErrorText { kind, message: self.message.clone() })
     }
 
+    /// Whether the effect has happened, through this request or an earlier one.
+    pub(super) fn is_in_effect(&self) -> bool {
+        matches!(self.status, OutcomeKind::Done | OutcomeKind::AlreadyPaused)
+    }
+
     pub(crate) fn is_problem(&self) -> bool {
         matches!(self.status, OutcomeKind::Overtaken | OutcomeKind::Refused | OutcomeKind::Failed)
     }
@@ -66,6 +77,7 @@ impl RequestOutcome {
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
             OutcomeKind::Done | OutcomeKind::Accepted => 0,
+            OutcomeKind::AlreadyPaused => exit::ALREADY_PAUSED,
             OutcomeKind::Overtaken | OutcomeKind::Refused => exit::UNCHANGED,
             OutcomeKind::InProgress | OutcomeKind::Failed => exit::UNKNOWN,
         }
@@ -75,6 +87,7 @@ impl RequestOutcome {
     pub(crate) fn text(&self) -> String {
         let status = match self.status {
             OutcomeKind::Done => "Done",
+            OutcomeKind::AlreadyPaused => "Not your pause",
             OutcomeKind::Accepted => "Accepted",
             OutcomeKind::InProgress => "In progress",
             OutcomeKind::Overtaken => "Not done",

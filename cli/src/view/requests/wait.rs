@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dynamo_elector::{Error, Key, LockClient, LockRecord};
 use tokio::time::{Instant, sleep};
 
 use super::outcome::RequestOutcome;
@@ -12,6 +13,9 @@ const SHORTEST_POLL: Duration = Duration::from_millis(250);
 const LONGEST_POLL: Duration = Duration::from_secs(2);
 /// How long the HTTP API, the pages and `top` wait for the effect of a request.
 const BACKGROUND_LIMIT: Duration = Duration::from_secs(300);
+/// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
+/// the same time.
+const RETRY_READS_FOR: Duration = Duration::from_secs(15);
 
 /// The time limit of a request, and the callback that receives the request's progress.
 pub(crate) struct RequestWait {
@@ -45,6 +49,11 @@ impl RequestWait {
         self.began.elapsed() >= self.limit
     }
 
+    /// The time until the limit. `None` if the wait has no limit.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        if self.limit == Duration::MAX { None } else { Some(self.limit.saturating_sub(self.began.elapsed())) }
+    }
+
     pub(super) fn report(&mut self, message: &str) {
         if message != self.last_message {
             self.last_message = message.to_owned();
@@ -56,5 +65,18 @@ impl RequestWait {
         let waited = self.began.elapsed();
         let poll = (waited / 20).min(LONGEST_POLL).min(self.limit.saturating_sub(waited));
         sleep(poll.max(SHORTEST_POLL)).await;
+    }
+
+    /// Reads an election's record at the next poll.
+    pub(super) async fn read_again(&self, locks: &LockClient, key: &Key) -> Result<Option<LockRecord>, Error> {
+        let began = Instant::now();
+        loop {
+            self.until_next_poll().await;
+            let result = locks.get(key).await;
+            let is_transient = result.as_ref().is_err_and(|error| error.kind().is_transient());
+            if !is_transient || began.elapsed() >= RETRY_READS_FOR || self.is_over() {
+                return result;
+            }
+        }
     }
 }

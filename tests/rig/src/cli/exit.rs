@@ -4,6 +4,8 @@
 pub const NO: i32 = 1;
 /// An error has kept the program from answering a query or from making a change.
 pub const UNKNOWN: i32 = 2;
+/// The work has stopped, but under a pause that another request has made.
+pub const ALREADY_PAUSED: i32 = 3;
 
 /// The supervised command has failed too often, or has failed during the period that `--trial` sets.
 pub const GAVE_UP: i32 = 122;

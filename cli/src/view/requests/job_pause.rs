@@ -1,0 +1,153 @@
+//! Waits until a paused job does no work: the leader has confirmed the pause, no run of a live term is in progress, and
+//! no trigger is pending.
+
+use anyhow::{Context, bail};
+use dynamo_elector::schedule::{JobPause, JobStatus, PauseStatus, RunState, RunStatus};
+use dynamo_elector::{Error, ErrorKind};
+
+use super::job::{ScheduleTarget, confirm};
+use super::outcome::{OutcomeKind, RequestOutcome};
+use super::step_down::{LeaderReaction, StepDownTracker};
+use super::wait::RequestWait;
+use crate::output::ago;
+use crate::supervisor::AncestorLeases;
+use crate::view::job::since;
+
+const MAY_BE_WORKING: &str = "the pause is stored, but the job may still be working";
+
+pub(super) async fn wait_until_stopped(
+    schedule: &ScheduleTarget,
+    job: &str,
+    requested: &JobPause,
+    mut wait: RequestWait,
+) -> anyhow::Result<RequestOutcome> {
+    let own_run = own_run(schedule, job);
+    let mut terms = Terms::default();
+    let mut confirmed = None;
+    let mut latest = requested.since;
+
+    loop {
+        // If somebody has ended the pause and begun another, the leader must confirm that one too.
+        if confirmed != Some(latest) {
+            let outcome =
+                confirm(&mut wait, "the pause", "runs may still start", until_confirmed(schedule, job)).await?;
+            if outcome.status != OutcomeKind::Done {
+                return Ok(outcome);
+            }
+            confirmed = Some(latest);
+        }
+
+        let Some(status) = schedule.admin.job(job).await.context(MAY_BE_WORKING)? else {
+            return outcome_without_record(schedule, job, requested).await;
+        };
+        if let Some(error) = &status.error {
+            bail!("{MAY_BE_WORKING}: {error}");
+        }
+        let Some(pause) = &status.paused else { return Ok(RequestOutcome::pause_ended()) };
+        latest = pause.since;
+        if confirmed != Some(latest) {
+            continue;
+        }
+
+        let outcome = pause_in_force(&status, pause, requested);
+        let mut live_runs: Vec<&RunStatus> = status.open.iter().filter(|run| terms.may_execute(run)).collect();
+        let is_called_by_job = live_runs.extract_if(.., |run| Some(id_suffix(run)) == own_run.as_deref()).count() > 0;
+        let obstacle = match live_runs.first() {
+            Some(run) => format!("the run {job}@{} has not ended", id_suffix(run)),
+            None if status.triggers_left > 0 => "a triggered run has yet to start".to_owned(),
+            None => return Ok(outcome),
+        };
+
+        // A trigger may wait for this run, and so may another run of the job that has paused it first.
+        let unfinished = format!("{}, but {obstacle}", outcome.message);
+        if is_called_by_job && (status.triggers_left > 0 || outcome.status != OutcomeKind::Done) {
+            return Ok(RequestOutcome::in_progress(format!("{unfinished}: this command is part of the job's work")));
+        }
+        if wait.is_over() {
+            return Ok(RequestOutcome::in_progress(unfinished));
+        }
+
+        wait.report(&format!("{obstacle}; `cancel` stops the job's runs and triggers"));
+        terms.poll(schedule, &wait).await.context(MAY_BE_WORKING)?;
+    }
+}
+
+async fn until_confirmed(schedule: &ScheduleTarget, job: &str) -> Result<RequestOutcome, Error> {
+    match schedule.admin.wait_until_paused(job).await {
+        Ok(()) => Ok(RequestOutcome::done("paused")),
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(RequestOutcome::pause_ended()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The outcome for a job that is not listed. No leader has written its record yet, or the job was removed.
+async fn outcome_without_record(
+    schedule: &ScheduleTarget,
+    job: &str,
+    requested: &JobPause,
+) -> anyhow::Result<RequestOutcome> {
+    let summary = schedule.admin.summary().await.context(MAY_BE_WORKING)?;
+    if !summary.paused.iter().any(|paused| paused == job) {
+        Ok(RequestOutcome::pause_ended())
+    } else if requested.is_own {
+        Ok(RequestOutcome::done("paused"))
+    } else {
+        Ok(RequestOutcome::new(OutcomeKind::AlreadyPaused, "already paused"))
+    }
+}
+
+/// Says whose pause the job has, as the outcome that the request has once the work has stopped.
+fn pause_in_force(status: &JobStatus, pause: &PauseStatus, requested: &JobPause) -> RequestOutcome {
+    let removed = if status.is_removed { " (the leader has no job of this name)" } else { "" };
+    if requested.is_own && pause.since == requested.since {
+        return RequestOutcome::done(format!("paused{removed}"));
+    }
+
+    let reason = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
+    let message = format!("already paused by {} {}{reason}{removed}", pause.by, ago(since(pause.since)));
+    RequestOutcome::new(OutcomeKind::AlreadyPaused, message)
+}
+
+/// If `cron` has started this process in a run of `job`, returns the part of that run's id after the `@`.
+fn own_run(schedule: &ScheduleTarget, job: &str) -> Option<String> {
+    let is_under_election = AncestorLeases::inherited().owners(schedule.election.partition()).next().is_some();
+    if !is_under_election || std::env::var("JOB_NAME").ok()? != job {
+        return None;
+    }
+
+    let id = std::env::var("JOB_RUN_ID").ok()?;
+    id.split_once('@').map(|(_, suffix)| suffix.to_owned())
+}
+
+/// The part of a run's id after the `@`. A backfilled run has the id of the run that it repeats.
+fn id_suffix(run: &RunStatus) -> &str {
+    run.run.trim_start_matches("backfill-")
+}
+
+/// Follows the election, because a job's record shows the runs of a dead leader as running.
+#[derive(Default)]
+struct Terms {
+    /// The terms with a smaller fencing token are over.
+    first_live: u64,
+    /// The latest term, with its fencing token.
+    latest: Option<(u64, StepDownTracker)>,
+}
+
+impl Terms {
+    fn may_execute(&self, run: &RunStatus) -> bool {
+        run.state == RunState::Running && run.fencing_token.is_none_or(|token| token >= self.first_live)
+    }
+
+    /// Reads the election's record at the next poll.
+    async fn poll(&mut self, schedule: &ScheduleTarget, wait: &RequestWait) -> anyhow::Result<()> {
+        let record = wait.read_again(&schedule.locks, &schedule.election).await?;
+        let record = record.context("the record of the election was deleted")?;
+        let token = record.fencing_token().unwrap_or_default();
+
+        self.latest.take_if(|(tracked, _)| *tracked != token);
+        let (_, tracker) = self.latest.get_or_insert_with(|| (token, StepDownTracker::new(&record)));
+        let is_over = matches!(tracker.observe(&record), LeaderReaction::Released | LeaderReaction::Expired);
+        self.first_live = if is_over { token.saturating_add(1) } else { token };
+        Ok(())
+    }
+}
