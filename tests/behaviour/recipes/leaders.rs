@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use dynamo_elector::schedule::{Job, Schedule};
 use dynamo_elector::testing::ScriptedElection;
-use dynamo_elector::{Demoted, Elector, EndReason, Leadership, Service, WorkResult};
+use dynamo_elector::{Demoted, Elector, EndReason, Leadership, LeadershipView, Service, WorkResult};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
