@@ -35,7 +35,9 @@ pub use builder::{Schedule, ScheduleBuilder};
 pub use failure::{FailureKind, JobFailure};
 pub use job::Job;
 pub use job_registry::JobSet;
-pub use job_status::{FailureStatus, JobStatus, MissedStatus, PauseStatus, RunState, RunStatus, ScheduleSummary};
+pub use job_status::{
+    BackgroundStatus, FailureStatus, JobStatus, MissedStatus, PauseStatus, RunState, RunStatus, ScheduleSummary,
+};
 pub use plan::{CatchUp, Delivery, Overlap};
 pub use run::{Lingering, Run, RunCause};
 pub use time::utc_offset;

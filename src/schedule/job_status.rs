@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 
 use super::plan::{
-    Backfill, Control, Gap, JobState, LastFailure, MissReason, Occurrence, OpenRun, PastRun, Pause, RequestKind,
-    RunOutcome, Timetable,
+    Backfill, Background, Control, Gap, JobState, LastFailure, MissReason, Occurrence, OpenRun, PastRun, Pause,
+    RequestKind, RunOutcome, Timetable,
 };
 use super::time::system_time;
 use crate::error::Error;
@@ -40,6 +40,9 @@ pub struct JobStatus {
     pub paused: Option<PauseStatus>,
     /// The runs that are in progress or wait for their next attempt.
     pub open: Vec<RunStatus>,
+    /// The successful runs of a crontab's job whose background processes have not ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub background: Vec<BackgroundStatus>,
     /// The latest runs that have ended, the newest last.
     pub past: Vec<RunStatus>,
     /// The number of consecutive runs that have not succeeded.
@@ -78,6 +81,16 @@ pub struct JobStatus {
     /// Why the record of the job can't be used. If this is set, the job does not run, and only `name` and
     /// `paused` are filled in.
     pub error: Option<String>,
+}
+
+/// The processes that a successful run has left in the background.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct BackgroundStatus {
+    /// The run, as in [`RunStatus::run`].
+    pub run: String,
+    /// The fencing token of the run's leader. If that term is over, the processes were stopped.
+    pub fencing_token: u64,
 }
 
 /// A run that has failed or was interrupted.
@@ -241,6 +254,7 @@ impl JobStatus {
             next: next.map(system_time),
             paused,
             open: state.open.iter().map(RunStatus::open).collect(),
+            background: state.background.iter().copied().map(BackgroundStatus::new).collect(),
             past: state.past_with_reasons().map(RunStatus::past).collect(),
             failures: state.failures,
             runs: state.ended_runs(),
@@ -287,6 +301,12 @@ impl JobStatus {
 /// an earlier pause whose end the leader has not seen.
 pub(super) fn has_seen_pause(job: &str, state: &JobState, control: &Control) -> bool {
     state.is_paused && control.resumed.get(job).is_none_or(|resumed| *resumed <= state.resumed)
+}
+
+impl BackgroundStatus {
+    fn new(Background(occurrence, _, fencing_token): Background) -> Self {
+        Self { run: occurrence.to_string(), fencing_token }
+    }
 }
 
 impl FailureStatus {

@@ -42,7 +42,7 @@ enum JobsCommand {
         #[arg(long, env = "USER", default_value = "unknown")]
         by: String,
         /// How long to wait. Then the exit status is 2, and the pause stays in force. By default the leader has 30 s to
-        /// confirm the pause, and the wait for runs has no limit.
+        /// confirm the pause, the wait for runs has no limit, and their background processes get 30 s more.
         #[arg(long, value_name = "DURATION", value_parser = crate::input::duration)]
         timeout: Option<Duration>,
     },

@@ -32,6 +32,7 @@ fn no_verb_is_content_with_the_old_record_while_the_group_works() {
     table.run("pause e -y").ends_with(exit::NO);
     table.run("doctor e").ok();
     table.run("shards e pause 0 1").ok();
+    table.run("resume e").ok();
     table.run("pause e -y").ok();
 }
 

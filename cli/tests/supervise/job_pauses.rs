@@ -1,5 +1,7 @@
 //! `jobs pause` exits with 0 only if the pause is its own, and the job does no more work.
 
+use std::time::Duration;
+
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
 use dynamo_elector_rig::cli::{Place, Running, built_program, exit, wait_until};
 use rustix::process::Signal;
@@ -44,6 +46,36 @@ fn timeout_limits_the_wait_for_a_run_and_the_pause_stays() {
     place.run(&format!("{PAUSE} --timeout 4s")).ends_with(exit::UNKNOWN);
 
     assert_eq!(job(&place, "j")["condition"], "paused");
+}
+
+#[test]
+fn pause_is_no_success_until_the_background_processes_of_a_run_have_ended() {
+    let (place, _cron) = start_cron(&format!("#: name=j\n@manually ({UNTIL_GO}; echo ended >> log) &"), &[]);
+    wait_for_job(&place, "j");
+    place.run("jobs e trigger j --wait").ok();
+    let mut pause = place.logged(place.command(PAUSE));
+    place.wait_for_line("output", "waiting: the background processes of j@trigger-");
+
+    place.write("go", "");
+
+    assert_eq!(pause.code(), 0);
+    assert_eq!(place.lines("log"), ["ended"]);
+}
+
+#[test]
+#[ignore = "long: the gate runs it"]
+fn pause_gives_up_on_a_daemon_that_a_run_has_started() {
+    let (place, _cron) = start_cron("#: name=j\n@manually sleep 600 &", &[]);
+    wait_for_job(&place, "j");
+    place.run("jobs e trigger j --wait").ok();
+    let mut pause = place.logged(place.command(PAUSE));
+    place.wait_for_line("output", "waiting: the background processes of j@trigger-");
+
+    // The command waits for 30 s, and so does `code`.
+    std::thread::sleep(Duration::from_secs(20));
+
+    assert_eq!(pause.code(), exit::UNKNOWN);
+    place.wait_for_line("output", "paused, but the background processes of j@trigger-");
 }
 
 #[test]

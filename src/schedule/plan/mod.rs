@@ -65,7 +65,9 @@ pub(crate) use failure_tracker::{FailureCause, FailureReport, FailureTracker};
 pub(crate) use job_rename::{
     JobIdentity, JobRename, RecordMove, RenameSource, find_renames, plan_record_move, reset_restored_job,
 };
-pub(crate) use job_state::{BACKGROUND_STOPPED, JobState, LastFailure, MissReason, OpenRun, PastRun, RunOutcome};
+pub(crate) use job_state::{
+    BACKGROUND_STOPPED, Background, JobState, LastFailure, MissReason, OpenRun, PastRun, RunOutcome,
+};
 pub(crate) use job_term::{JobStep, JobTerm, MAY_HAVE_FINISHED, RunEnd};
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;

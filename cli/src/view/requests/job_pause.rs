@@ -1,9 +1,12 @@
-//! Waits until a paused job does no work: the leader has confirmed the pause, no run of a live term is in progress, and
-//! no trigger is pending.
+//! Waits until a paused job does no work: the leader has confirmed the pause, no trigger is pending, and no run of a
+//! live term is in progress or has background processes.
+
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use dynamo_elector::schedule::{JobPause, JobStatus, PauseStatus, RunState, RunStatus};
 use dynamo_elector::{Error, ErrorKind};
+use tokio::time::Instant;
 
 use super::job::{ScheduleTarget, confirm};
 use super::outcome::{OutcomeKind, RequestOutcome};
@@ -14,6 +17,8 @@ use crate::supervisor::AncestorLeases;
 use crate::view::job::since;
 
 const MAY_BE_WORKING: &str = "the pause is stored, but the job may still be working";
+/// How long a wait without a limit waits for background processes, which may be daemons that never end.
+const BACKGROUND_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn wait_until_stopped(
     schedule: &ScheduleTarget,
@@ -25,6 +30,7 @@ pub(super) async fn wait_until_stopped(
     let mut terms = Terms::default();
     let mut confirmed = None;
     let mut latest = requested.since;
+    let mut waits_for_background_since = None;
 
     loop {
         // If somebody has ended the pause and begun another, the leader must confirm that one too.
@@ -50,25 +56,63 @@ pub(super) async fn wait_until_stopped(
         }
 
         let outcome = pause_in_force(&status, pause, requested);
-        let mut live_runs: Vec<&RunStatus> = status.open.iter().filter(|run| terms.may_execute(run)).collect();
-        let is_called_by_job = live_runs.extract_if(.., |run| Some(id_suffix(run)) == own_run.as_deref()).count() > 0;
-        let obstacle = match live_runs.first() {
-            Some(run) => format!("the run {job}@{} has not ended", id_suffix(run)),
-            None if status.triggers_left > 0 => "a triggered run has yet to start".to_owned(),
-            None => return Ok(outcome),
-        };
+        let Some(obstacle) = Obstacle::find(&status, &terms, own_run.as_deref()) else { return Ok(outcome) };
+        let unfinished = format!("{}, but {}", outcome.message, obstacle.text(job));
 
         // A trigger may wait for this run, and so may another run of the job that has paused it first.
-        let unfinished = format!("{}, but {obstacle}", outcome.message);
+        let is_called_by_job = terms.live_runs(&status).any(|run| is_same_run(&run.run, own_run.as_deref()));
         if is_called_by_job && (status.triggers_left > 0 || outcome.status != OutcomeKind::Done) {
             return Ok(RequestOutcome::in_progress(format!("{unfinished}: this command is part of the job's work")));
         }
-        if wait.is_over() {
+
+        let mut is_over = wait.is_over();
+        if matches!(obstacle, Obstacle::Background(_)) && wait.time_left().is_none() {
+            is_over = waits_for_background_since.get_or_insert_with(Instant::now).elapsed() >= BACKGROUND_LIMIT;
+        }
+        if is_over {
             return Ok(RequestOutcome::in_progress(unfinished));
         }
 
-        wait.report(&format!("{obstacle}; `cancel` stops the job's runs and triggers"));
+        wait.report(&format!("{}; {}", obstacle.text(job), obstacle.way_out()));
         terms.poll(schedule, &wait).await.context(MAY_BE_WORKING)?;
+    }
+}
+
+/// Work of a paused job that has not ended. A run is named as in [`RunStatus::run`].
+#[derive(Debug, Clone, Copy)]
+enum Obstacle<'a> {
+    Run(&'a str),
+    Trigger,
+    /// The processes that this run has left in the background.
+    Background(&'a str),
+}
+
+impl<'a> Obstacle<'a> {
+    fn find(status: &'a JobStatus, terms: &Terms, own_run: Option<&str>) -> Option<Self> {
+        if let Some(run) = terms.live_runs(status).find(|run| !is_same_run(&run.run, own_run)) {
+            return Some(Self::Run(&run.run));
+        }
+        if status.triggers_left > 0 {
+            return Some(Self::Trigger);
+        }
+
+        let mut live_work = status.background.iter().filter(|work| terms.may_be_live(work.fencing_token));
+        live_work.find(|work| !is_same_run(&work.run, own_run)).map(|work| Self::Background(&work.run))
+    }
+
+    fn text(self, job: &str) -> String {
+        match self {
+            Self::Run(run) => format!("the run {job}@{} has not ended", id_suffix(run)),
+            Self::Trigger => "a triggered run has yet to start".to_owned(),
+            Self::Background(run) => format!("the background processes of {job}@{} have not ended", id_suffix(run)),
+        }
+    }
+
+    fn way_out(self) -> &'static str {
+        match self {
+            Self::Run(_) | Self::Trigger => "`cancel` stops the job's runs and triggers",
+            Self::Background(_) => "`cancel` does not stop them, but the end of the leader's term does",
+        }
     }
 }
 
@@ -120,8 +164,12 @@ fn own_run(schedule: &ScheduleTarget, job: &str) -> Option<String> {
 }
 
 /// The part of a run's id after the `@`. A backfilled run has the id of the run that it repeats.
-fn id_suffix(run: &RunStatus) -> &str {
-    run.run.trim_start_matches("backfill-")
+fn id_suffix(run: &str) -> &str {
+    run.trim_start_matches("backfill-")
+}
+
+fn is_same_run(run: &str, own_run: Option<&str>) -> bool {
+    own_run == Some(id_suffix(run))
 }
 
 /// Follows the election, because a job's record shows the runs of a dead leader as running.
@@ -134,8 +182,13 @@ struct Terms {
 }
 
 impl Terms {
-    fn may_execute(&self, run: &RunStatus) -> bool {
-        run.state == RunState::Running && run.fencing_token.is_none_or(|token| token >= self.first_live)
+    fn may_be_live(&self, fencing_token: u64) -> bool {
+        fencing_token >= self.first_live
+    }
+
+    fn live_runs<'a>(&self, status: &'a JobStatus) -> impl Iterator<Item = &'a RunStatus> {
+        let running = status.open.iter().filter(|run| run.state == RunState::Running);
+        running.filter(|run| run.fencing_token.is_none_or(|token| self.may_be_live(token)))
     }
 
     /// Reads the election's record at the next poll.
