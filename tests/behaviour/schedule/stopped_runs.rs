@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, channel};
 
 use dynamo_elector::schedule::{Delivery, FailureKind, JobFailure};
-use dynamo_elector::{Demoted, Leadership, Service};
+use dynamo_elector::{Demoted, Leadership, LeadershipView, Service};
 use tokio::task::JoinSet;
 
 use super::stop_checks::{Check, Returns};
@@ -52,6 +52,16 @@ fn collect_failures(builder: ScheduleBuilder) -> (ScheduleBuilder, Receiver<JobF
     (builder.on_failure(move |failure| ready(_ = sender.send(failure))), failures)
 }
 
+/// Causes an [`Event::ShortOutage`], and returns 3 s after its end.
+async fn short_outage(locks: &TestClient, leadership: &LeadershipView) {
+    locks.faults.set(|_| Fault::Throttle);
+    within(10_000, poll_for("the lease to run short", 10, || leadership.remaining() < millis(2_400))).await;
+    locks.faults.set(|_| Fault::Deliver);
+
+    sleep(3_000).await;
+    assert_eq!(leadership.end_reason(), None, "the term must survive the outage");
+}
+
 /// Lets `event` happen to the first of two replicas, during the first attempt of `job`. Later attempts succeed.
 async fn report_after<F, Fut>(event: Event, job: Job, work: F) -> (Report, Vec<JobFailure>)
 where
@@ -86,13 +96,7 @@ where
             within(10_000, term_ended).await;
             one.faults.set(|_| Fault::Deliver);
         }
-        Event::ShortOutage => {
-            one.faults.set(|_| Fault::Throttle);
-            within(10_000, poll_for("the lease to run short", 10, || leadership.remaining() < millis(2_400))).await;
-            one.faults.set(|_| Fault::Deliver);
-            sleep(3_000).await;
-            assert_eq!(leadership.end_reason(), None, "the term must survive the outage");
-        }
+        Event::ShortOutage => short_outage(&one, &leadership).await,
         Event::Cancel => _ = schedule.admin().cancel("j").await.unwrap(),
     }
     sleep(15_000).await;
@@ -238,6 +242,23 @@ async fn at_least_once_run_that_stops_in_a_short_outage_is_repeated() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_in_a_second_short_outage_is_repeated_after_a_backoff() {
+    let work = |run| stop_early(run, Check::Ensure, Returns::Error);
+    let Replica { locks, log, service, .. } = Replica::start(job(Delivery::AtLeastOnce), work).await;
+    sleep(3_100).await;
+    let leadership = service.elector().leadership().unwrap();
+
+    short_outage(&locks, &leadership).await;
+    assert_eq!(log.attempts(), [1, 2]);
+
+    short_outage(&locks, &leadership).await;
+    assert_eq!(log.attempts(), [1, 2]);
+
+    sleep(10_000).await;
+    assert_eq!(log.attempts(), [1, 2, 3]);
 }
 
 #[tokio::test(start_paused = true)]
