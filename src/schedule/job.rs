@@ -236,8 +236,7 @@ impl Job {
 
     /// Renames a job. If this job is added in the same change that removes `former`, it takes over that job's runs in
     /// progress, overdue occurrences, history and pause. A run that has begun keeps its [id](super::Run::id), and
-    /// later runs have ids with the new name. To roll the rename back, let the old job
-    /// replace the new one.
+    /// later runs have ids with the new name. To roll the rename back, let the old job replace the new one.
     pub fn replaces(mut self, former: impl Into<String>) -> Self {
         self.replaces = Some(former.into());
         self

@@ -177,8 +177,9 @@ pub enum RunState {
     Failed,
     /// A newer run has replaced this run, or an operator has cancelled it.
     Cancelled,
-    /// The run's leader has crashed or lost its lease, or the background work of its command was stopped.
-    /// An outage can also keep a success from being stored. Whether the run had an effect is unknown.
+    /// The run has [stopped early](super::Run#stopping-early), its leader has crashed or lost its lease, or the
+    /// background work of its command was stopped. An outage can also keep a success from being stored. Whether the run
+    /// had an effect is unknown.
     Interrupted,
 }
 

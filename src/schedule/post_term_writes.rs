@@ -54,8 +54,8 @@ impl PostTermWrites {
     }
 }
 
-/// Reports the failures whose writes may be applied without this process learning of it. The next leader would take such
-/// a failure as reported.
+/// Reports the failures whose writes may be applied without this process learning of it. The next leader would take
+/// such a failure as reported.
 fn report_before_exit(record: &mut JobRecord, control: &JobControl) {
     let is_leaving = true;
     let summary = record.failure_tracker.on_term_end(&record.job_term, control, is_leaving, record.clock.now());

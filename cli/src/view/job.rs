@@ -174,7 +174,9 @@ impl<'a> JobView<'a> {
             };
             let reason = match state {
                 RunState::Retrying => self.status.last_failure.as_deref(),
-                RunState::Interrupted => status.reason.as_deref().or(Some("its leader stopped first")),
+                RunState::Interrupted => {
+                    status.reason.as_deref().or(Some("an outage or the end of its term stopped it"))
+                }
                 RunState::Cancelled => status.reason.as_deref().or(Some("a newer run was due")),
                 _ => status.reason.as_deref(),
             };

@@ -28,8 +28,8 @@
 //! - S5: No run starts while its job is paused, unless an operator triggers it.
 //! - S6: An occurrence runs unless it was due in a pause, is no longer in the timetable, or is dropped by the job's
 //!   policy. Waiting for an orderly drain does not make it late, and a renamed job counts as the same job.
-//! - S7: A run that fails by itself is recorded as failed, even while the term is ending. An at-least-once run that stops
-//!   for an outage is not.
+//! - S7: A run that fails by itself is recorded as failed, even while the term is ending. An at-least-once run that
+//!   stops for an outage is repeated.
 //! - S8: A run that an operator has cancelled is told to stop, and gets no further attempt. A trigger that the record
 //!   shows as withdrawn has never run.
 //! - S9: A job runs only for the times of its own timetable, and for requests that operators have made for this very
