@@ -222,7 +222,7 @@ fn job_loads_if_the_zone_makes_no_difference() {
     for times in schedules {
         assert_eq!(zone_errors(times, "Asia/Tokyo"), [[], [], []], "{times}");
     }
-    for zone in ["", "GMT", "UTC0", "utc", ":Etc/UTC", "GMT+0", "Africa/Abidjan", "/usr/share/zoneinfo/Zulu"] {
+    for zone in ["", "GMT", "UTC0", "utc", "'UTC'", ":Etc/UTC", "GMT+0", "Africa/Abidjan", "/usr/share/zoneinfo/Zulu"] {
         assert_eq!(zone_errors("0 2 * * *", zone), [[], [], []], "{zone}");
     }
 

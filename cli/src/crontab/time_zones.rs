@@ -16,6 +16,9 @@ pub(super) struct CompetingZone {
 impl CompetingZone {
     /// The zone of a variable such as `TZ`, unless that zone is UTC in all seasons.
     pub(super) fn of_variable(source: String, value: &str) -> Option<Self> {
+        // Docker's files of variables keep quotes, as in `TZ="UTC"`.
+        let value = value.trim().trim_matches(['"', '\'']);
+
         // That file has the machine's zone, which `of_process` finds.
         if value.contains("localtime") || is_utc(value) {
             return None;
