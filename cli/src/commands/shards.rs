@@ -1,6 +1,6 @@
 //! `shards`: lets operators inspect and change a group of shards.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -13,7 +13,7 @@ use super::operate::confirm::is_confirmed;
 use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
-use crate::output::{Colour, InvalidInput, Output, ago, millis};
+use crate::output::{Colour, InvalidInput, Output, ago, millis, print_bytes};
 use crate::view::groups::{Group, Member, read_verified, verify_unless_member_alive};
 use crate::view::job::since;
 use crate::view::liveness::WatchPolicy;
@@ -356,13 +356,11 @@ fn show_checkpoint(output: Output, shard: &str, checkpoint: Option<Vec<u8>>) -> 
         let text = checkpoint.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
         output.document(&json!({ "shard": shard, "text": text, "bytes": checkpoint }))?;
     } else if let Some(bytes) = &checkpoint {
-        let mut stdout = std::io::stdout();
-        if stdout.is_terminal() {
+        if std::io::stdout().is_terminal() {
             output.line(&String::from_utf8_lossy(bytes))?;
         } else {
             // A script gets the exact bytes, without escaping and without a newline.
-            stdout.write_all(bytes)?;
-            stdout.flush()?;
+            print_bytes(bytes)?;
         }
     } else {
         output.note(&format!("{shard} has no checkpoint"));

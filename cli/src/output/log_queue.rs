@@ -79,7 +79,7 @@ fn lock_queue() -> MutexGuard<'static, Option<LogQueue>> {
 }
 
 /// Queues a line, which must end with a newline. Returns `false` if this process has no log.
-fn queue_line(level: Level, line: Vec<u8>) -> bool {
+pub(super) fn queue_line(level: Level, line: Vec<u8>) -> bool {
     let mut queue = lock_queue();
     let Some(queue) = &mut *queue else { return false };
     queue.push(level, line);

@@ -200,6 +200,8 @@ fn service_starts_and_stops_with_a_full_stderr() {
         ("run e --http unix:socket -- sh work", exit::BY_SIGTERM),
         ("run e --shards 1 --http unix:socket -- sh work", 0),
         ("run e --metrics emf -- sh work", exit::BY_SIGTERM),
+        // `1M` causes a warning while the options are parsed.
+        ("run e --max-term 1M -- sh work", exit::BY_SIGTERM),
         ("cron e crontab --drain 0 --http unix:socket", 0),
         ("serve e --listen unix:socket --on-elected :>began", 0),
     ] {
