@@ -37,7 +37,7 @@ mod waiting;
 
 pub(crate) use ancestor_leases::AncestorLeases;
 pub(crate) use clock::boot_time;
-pub(crate) use command_line::{CannotRun, Shell, is_program};
+pub(crate) use command_line::{CannotRun, Shell, is_program, program_name};
 pub(crate) use decide::{
     AfterTerm, CommandOutcome, LeftoverPolicy, OnSuccess, PrespawnPlanner, PrespawnStep, Restart, RestartLimit,
     RestartPolicy, RunningCommand, TermEnd, delay_after_guard_kill, exit_of_lock,

@@ -11,7 +11,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, CommandFactory, Error};
 
 use super::Options;
-use crate::output::{LogFormat, report};
+use crate::output::{LogFormat, report, without_password};
+use crate::supervisor::program_name;
 use crate::{exit, input};
 pub(super) use help_pages::{PROGRAM, example, verb_of, with_usages};
 pub(super) use help_texts::{HelpEntry, exit_codes, variables};
@@ -67,6 +68,7 @@ pub(crate) fn explain(mut error: Error) -> u8 {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
 
+    hide_secrets(&mut error);
     if error.use_stderr() && LogFormat::chosen() == LogFormat::Json {
         report(error.render().to_string().trim_end());
     } else {
@@ -78,6 +80,20 @@ pub(crate) fn explain(mut error: Error) -> u8 {
         0 => 0,
         _ if runs_work(verb) => exit::FAILED,
         _ => exit::UNKNOWN,
+    }
+}
+
+/// Shortens the words that `error` quotes if they may contain a secret, because the error may end up in a service's log.
+fn hide_secrets(error: &mut Error) {
+    let Some(argument) = error.get(ContextKind::InvalidArg).map(ToString::to_string) else { return };
+
+    if error.kind() == ErrorKind::UnknownArgument {
+        // The argument is usually the beginning of a command that lacks its `--`.
+        error.insert(ContextKind::InvalidArg, ContextValue::String(program_name(argument.as_ref())));
+    } else if argument.ends_with("<URL>")
+        && let Some(url) = error.get(ContextKind::InvalidValue).map(ToString::to_string)
+    {
+        error.insert(ContextKind::InvalidValue, ContextValue::String(without_password(&url)));
     }
 }
 

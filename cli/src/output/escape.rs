@@ -35,6 +35,15 @@ pub(crate) fn without_session_token(message: &str) -> String {
     }
 }
 
+/// Removes the user and the password from a URL, which may be malformed.
+pub(crate) fn without_password(url: &str) -> String {
+    let Some((before, host)) = url.rsplit_once('@') else { return url.to_owned() };
+    match before.split_once("://") {
+        Some((scheme, _)) => format!("{scheme}://{host}"),
+        None => host.to_owned(),
+    }
+}
+
 /// Quotes `word` if necessary, so that a shell reads it as one literal argument.
 pub(crate) fn shell_quote(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "_-./:".contains(c));

@@ -6,6 +6,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use super::escape::without_password;
+
 /// Displayed as the words that follow a table's name, such as "in eu-west-1".
 #[derive(Debug, Clone)]
 pub(crate) enum TableLocation {
@@ -49,13 +51,6 @@ impl fmt::Display for TableLocation {
             Self::Endpoint { url, region } => write!(f, "at {} ({region})", without_password(url)),
             Self::File(path) => write!(f, "in the file {}", path.display()),
         }
-    }
-}
-
-fn without_password(url: &str) -> String {
-    match (url.split_once("://"), url.rsplit_once('@')) {
-        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://{host}"),
-        _ => url.to_owned(),
     }
 }
 

@@ -83,7 +83,7 @@ impl std::error::Error for CannotRun {}
 
 /// A program's name for a message. A whole command line or an assignment may stand in place of the program by mistake,
 /// and may contain a secret, so the name ends at the first space or `=` unless such a file exists.
-pub(super) fn program_name(program: &OsStr) -> String {
+pub(crate) fn program_name(program: &OsStr) -> String {
     let name = program.to_string_lossy();
     match name.find([' ', '\t', '\n', '=']) {
         Some(end) if !Path::new(program).exists() => format!("{}…", &name[..=end]),

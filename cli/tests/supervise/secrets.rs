@@ -1,7 +1,9 @@
 //! Secrets in commands, variables and URLs appear in no log line, metric or page.
 
+use std::net::TcpListener;
+
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::{Place, Remote, Server};
+use dynamo_elector_rig::cli::{Aws, Place, Remote, Server};
 
 use crate::cron_support::{job, reload};
 use crate::support::output;
@@ -53,10 +55,56 @@ fn command_line_in_place_of_a_program_is_not_repeated() {
         for (program, shown) in [(&assignment, "PGPASSWORD="), (&whole_line, "./dump")] {
             let _case = case!(verb, program);
 
-            let error = place.run(&[verb, "e", "--", program.as_str()]).ends_with(127).stderr;
+            let not_found = place.run(&[verb, "e", "--", program.as_str()]).ends_with(127);
+            let without_dashes = place.run(&[verb, "e", program.as_str()]).ends_with(125);
 
-            assert_contains(&error, shown);
-            assert_lacks(&error, SECRET);
+            for error in [not_found.stderr, without_dashes.stderr] {
+                assert_contains(&error, shown);
+                assert_lacks(&error, SECRET);
+            }
         }
     }
+}
+
+#[test]
+fn queries_show_the_endpoint_without_its_password() {
+    let aws = Aws::start();
+    let host = format!("127.0.0.1:{}", aws.port);
+
+    for (line, shown) in [
+        (format!("doctor --table missing --endpoint-url http://me:{SECRET}@{host}"), host.as_str()),
+        (format!("status e --endpoint-url ftp://me:{SECRET}@{host}"), host.as_str()),
+        (format!("AWS_ENDPOINT_URL=me:{SECRET}@{host} status e"), "not a URL"),
+    ] {
+        let _case = case!(line);
+
+        let done = aws.run(&line);
+
+        let printed = done.stdout + &done.stderr;
+        assert_contains(&printed, shown);
+        assert_lacks(&printed, SECRET);
+    }
+}
+
+#[test]
+fn outage_is_logged_and_served_without_the_password_of_the_endpoint() {
+    let aws = Aws::start();
+    let place = &aws.table;
+    let hangs_up = TcpListener::bind("127.0.0.1:0").unwrap();
+    let host = hangs_up.local_addr().unwrap();
+    std::thread::spawn(move || hangs_up.incoming().for_each(drop));
+    let mut command =
+        aws.command(&format!("serve e -vv --listen unix:socket --endpoint-url http://me:{SECRET}@{host}"));
+    command.current_dir(place.path());
+
+    let _serve = place.logged(command);
+
+    assert_contains(place.wait_for_line("output", "requests to the table are failing"), &host.to_string());
+    place.wait_for_line("output", "HTTP on");
+    let server = Server::Unix(place.path().join("socket"));
+    for path in ["/metrics", "/readyz", "/v1/status", "/ui/", "/ui/election?name=e"] {
+        let _case = case!(path);
+        assert_lacks(server.get(path).body, SECRET);
+    }
+    assert_lacks(output(place), SECRET);
 }

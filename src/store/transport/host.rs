@@ -51,11 +51,12 @@ impl HostInfo {
         self.name.get().map(String::as_str)
     }
 
-    /// Takes the host's name from the URI of the first request.
+    /// Takes the host's name from the URI of the first request. Errors quote the name, so a password is left out.
     pub(super) fn on_request(&self, uri: &str) {
         self.name.get_or_init(|| {
             let rest = uri.split_once("://").map_or(uri, |(_, rest)| rest);
-            rest.split(['/', '?']).next().unwrap_or_default().to_owned()
+            let authority = rest.split(['/', '?']).next().unwrap_or_default();
+            authority.rsplit_once('@').map_or(authority, |(_, host)| host).to_owned()
         });
     }
 

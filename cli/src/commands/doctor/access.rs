@@ -14,7 +14,7 @@ use super::roles::{ProbeResult, ProbeResults};
 use crate::commands::lock::once_archive;
 use crate::commands::table::policy::{IamAction, IamGrant, IamRole};
 use crate::connect::{Backend, StoreOptions};
-use crate::output::shell_quote;
+use crate::output::{shell_quote, without_password};
 use crate::view::scan::SELF_TEST_SUFFIX;
 
 /// A condition that no item satisfies. DynamoDB checks permissions before conditions, so a write that fails on this
@@ -42,7 +42,7 @@ pub(super) async fn report_settings(store: &StoreOptions, findings: &mut Finding
     let request = backend.client().describe_table().table_name(&store.table).customize();
     let described = request.mutate_request(move |request| _ = captured_url.set(request.uri().to_owned())).send().await;
     if let Some(url) = url.get() {
-        findings.ok("endpoint", format!("{url}, with {}", aws.trust.source));
+        findings.ok("endpoint", format!("{}, with {}", without_password(url), aws.trust.source));
     }
 
     // An error is ignored here, because `check_table` describes the table again and reports the error.

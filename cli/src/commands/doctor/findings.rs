@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::connect::StoreOptions;
 use crate::exit;
-use crate::output::{Colour, ErrorText, Output, shell_quote};
+use crate::output::{Colour, ErrorText, Output, shell_quote, without_password};
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Findings {
@@ -46,7 +46,7 @@ impl Findings {
             ("embedded", store.embedded.as_ref().map(|file| file.display().to_string())),
             ("region", store.region.clone()),
             ("profile", store.profile.clone()),
-            ("endpoint-url", store.endpoint_url.clone()),
+            ("endpoint-url", store.endpoint_url.as_deref().map(without_password)),
             ("partition-key", unless_default(&store.partition_key, "key")),
             ("sort-key", store.sort_key.clone()),
             ("sort-value", store.sort_value.clone()),
