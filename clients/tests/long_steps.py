@@ -19,6 +19,7 @@ from python_scripts import PRELUDE, new_fleet, report
 STEP = 20
 #: How long a case waits for anything.
 PATIENCE = 120
+SIDECARS = ["own", "shared"]
 
 # Each program runs WORK in the first term, and only waits in later terms.
 
@@ -98,6 +99,19 @@ def start(fleet, replica, source, work="pass", address="", options=""):
     return fleet.start(replica, *program, source, output="../ledger")
 
 
+def address_of(fleet, sidecar):
+    """The first argument of an elector of the replica `a`. Starts a shared sidecar."""
+    if sidecar == "own":
+        return ""
+    fleet.sidecar("a")
+    return "'unix:elector.sock'"
+
+
+def settling(fleet, sidecar, settle):
+    """The arguments of a Python elector whose leases end with its process."""
+    return f"{address_of(fleet, sidecar) or None}, settle={settle}"
+
+
 def start_standby(fleet):
     start(fleet, "b", PROGRAMS["threads"])
 
@@ -106,9 +120,14 @@ def operate(fleet, *words):
     return fleet.start("operator", PROGRAM, *words)
 
 
-def end_reason(fleet):
-    terms = json.loads(fleet.run("history", "k", "--json").stdout)["terms"]
-    return next(term["end_reason"] for term in terms if term["fencing_token"] == 1)
+def wait_for_end_reason(fleet):
+    """Returns why the first term has ended."""
+
+    def read():
+        terms = json.loads(fleet.run("history", "k", "--json").stdout)["terms"]
+        return next(term["end_reason"] for term in terms if term["fencing_token"] == 1)
+
+    return wait_for("the history", read)
 
 
 # The events. Each gets the processes of the leader's replica.
@@ -137,9 +156,8 @@ def nothing(_fleet, _processes):
 def no_leader_starts_beside_a_step(client, kind, sidecar, event):
     step = {"waiting": WAITING_STEPS, "blocking": BLOCKING_STEPS}[kind][client]
     with new_fleet() as fleet:
-        processes = [fleet.sidecar("a")] if sidecar == "shared" else []
-        address = "'unix:elector.sock'" if sidecar == "shared" else ""
-        processes.append(start(fleet, "a", PROGRAMS[client], step, address))
+        start(fleet, "a", PROGRAMS[client], step, address_of(fleet, sidecar))
+        processes = list(fleet.processes)
         wait_for_entry(fleet, "begin")
         start_standby(fleet)
 
@@ -167,10 +185,10 @@ UNCOOPERATIVE = {
 }
 
 
-def work_hands_off(form):
+def work_hands_off(form, sidecar):
     client, work, options = UNCOOPERATIVE[form]
     with new_fleet() as fleet:
-        start(fleet, "a", PROGRAMS[client], work, options=options)
+        start(fleet, "a", PROGRAMS[client], work, address_of(fleet, sidecar), options)
         wait_for_entry(fleet, "begin")
         start_standby(fleet)
 
@@ -191,6 +209,23 @@ def suspended_leader_is_replaced(client, event):
 
         wait_for_entry(fleet, "next")
         print(f"{client}, {event.__name__}: a suspended leader is replaced after {time.monotonic() - stopped_at:.1f} s")
+
+
+def killed_leader_is_replaced_and_has_failed(sidecar, settle):
+    """Both clients are on one machine, so with a shared sidecar no other machine can go first."""
+    with new_fleet() as fleet:
+        arguments = settling(fleet, sidecar, settle)
+        leader = start(fleet, "a", PROGRAMS["threads"], "term.stopping.wait()", arguments)
+        wait_for_entry(fleet, "begin")
+        start(fleet, "a", PROGRAMS["threads"], address=arguments)
+        time.sleep(3)  # for the standby to begin its wait
+
+        leader.kill()
+        killed_at = time.monotonic()
+
+        wait_for_entry(fleet, "next")
+        print(f"{sidecar}, settle={settle}: a killed leader is replaced after {time.monotonic() - killed_at:.1f} s")
+        assert wait_for_end_reason(fleet) == "work_failed"
 
 
 def term_without_a_block_hands_off(rest, expected):
@@ -235,16 +270,22 @@ def exit_waits_for_work_that_listens(form):
         assert leader.wait(PATIENCE) == 0
 
         assert ledger(fleet) == ["begin", "step"] + ["end"] * is_awaited, ledger(fleet)
-        assert wait_for("the history", lambda: end_reason(fleet)) != "work_failed"
+        assert wait_for_end_reason(fleet) != "work_failed"
 
 
-def exit_without_a_release_fails_only_after_an_error(ending, has_failed):
+def end_reason_without_a_release(sidecar, ending):
     with new_fleet() as fleet:
-        start(fleet, "a", PRELUDE + f"term = Elector().term('k', wait=60)\n{ending}").wait(PATIENCE)
+        script = f"term = Elector({settling(fleet, sidecar, 0)}).term('k', wait=60)\n{ending}"
+        start(fleet, "a", PRELUDE + script).wait(PATIENCE)
+        return wait_for_end_reason(fleet)
 
-        reason = wait_for("the history", lambda: end_reason(fleet))
 
-        assert (reason == "work_failed") == has_failed, reason
+def ordinary_exit_is_no_failure(sidecar, ending):
+    assert end_reason_without_a_release(sidecar, ending) != "work_failed"
+
+
+def uncaught_exception_is_a_failure(sidecar):
+    assert end_reason_without_a_release(sidecar, "raise KeyError") == "work_failed"
 
 
 def cases():
@@ -254,20 +295,24 @@ def cases():
         words = name or ", ".join(getattr(argument, "__name__", str(argument)) for argument in arguments)
         return f"{function.__name__}: {words}", functools.partial(function, *arguments)
 
-    for client, sidecar, event in itertools.product(PROGRAMS, ["own", "shared"], [handoff, pause, deploy]):
+    for client, sidecar, event in itertools.product(PROGRAMS, SIDECARS, [handoff, pause, deploy]):
         yield case(no_leader_starts_beside_a_step, client, "waiting", sidecar, event)
     for client, event in itertools.product(PROGRAMS, [handoff, pause, deploy, nothing]):
         yield case(no_leader_starts_beside_a_step, client, "blocking", "own", event)
     for form, arguments in WITHOUT_A_BLOCK.items():
         yield case(term_without_a_block_hands_off, *arguments, name=form)
-    for form in UNCOOPERATIVE:
-        yield case(work_hands_off, form)
+    for form, sidecar in itertools.product(UNCOOPERATIVE, SIDECARS):
+        yield case(work_hands_off, form, sidecar)
     for form in EXITS:
         yield case(exit_waits_for_work_that_listens, form)
     for client, event in itertools.product(["threads", "node"], [nothing, handoff]):
         yield case(suspended_leader_is_replaced, client, event)
-    for ending, has_failed in [("pass", False), ("exit()", False), ("raise KeyError", True)]:
-        yield case(exit_without_a_release_fails_only_after_an_error, ending, has_failed)
+    for sidecar, settle in itertools.product(SIDECARS, [0, 1]):
+        yield case(killed_leader_is_replaced_and_has_failed, sidecar, settle)
+    for sidecar, ending in itertools.product(SIDECARS, ["pass", "exit()", "raise KeyboardInterrupt"]):
+        yield case(ordinary_exit_is_no_failure, sidecar, ending)
+    for sidecar in SIDECARS:
+        yield case(uncaught_exception_is_a_failure, sidecar)
 
 
 def main(texts):

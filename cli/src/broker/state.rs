@@ -204,7 +204,14 @@ impl Broker {
     pub(crate) async fn close(&self) {
         self.closing.cancel();
         self.tasks.close();
-        tokio::join!(self.tasks.wait(), self.leave_elections());
+        if self.is_auto_started() {
+            // This sidecar shuts down because its client is gone. If it left the elections first, the history would
+            // show that shutdown instead of the client's crash.
+            self.tasks.wait().await;
+            self.leave_elections().await;
+        } else {
+            tokio::join!(self.tasks.wait(), self.leave_elections());
+        }
     }
 
     pub(crate) fn locks(&self) -> &LockClient {

@@ -1,7 +1,7 @@
 //! Wins terms for clients. The sidecar campaigns only while a client waits, and gives each term to that one client.
 //!
 //! A term whose client stops renewing or dies is recorded as failed. The sidecar then lets other machines go first, so
-//! its own next client can lead only a few seconds later.
+//! its own next client can lead only a few seconds later, unless that client was already waiting when the other died.
 //!
 //! As with [locks](super::locks), a request keeps watching beyond its `wait` if the leader's last heartbeat looks a lease
 //! old.
@@ -175,11 +175,16 @@ impl Broker {
         let Some(end) = self.lead_once(&elector, pending, given_up).await else { return };
         let reason = timeout(self.locks.timing().operation_timeout(), wait_for_release(transitions)).await;
         let has_next_client = self.has_waiter(&request.name);
+        let may_lead_again = match reason {
+            Ok(Some(EndReason::WorkEnded)) => true,
+            Ok(Some(EndReason::WorkFailed)) => matches!(end, ClientLeaseEnd::Died),
+            _ => false,
+        };
 
         // Answer the client's release only now, because the client's exit may end the container, and so the sidecar.
         drop::<ClientLeaseEnd>(end);
 
-        if has_next_client && reason == Ok(Some(EndReason::WorkEnded)) {
+        if has_next_client && may_lead_again {
             self.closing.run_until_cancelled(sleep_until(turn_start + MIN_TURN_INTERVAL)).await;
             self.replace_elector(&election, &request).await;
         }

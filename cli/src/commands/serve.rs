@@ -179,8 +179,8 @@ impl ServeOptions {
             drain: self.drain,
             is_auto_started: self.for_process.is_some(),
             new_elector: Box::new(move |request| {
-                // There is no drain timeout, because the broker ends the work when the client has stopped or has used
-                // up its promised time.
+                // There is no drain timeout, because the broker ends the work when the client has released its term or
+                // has stopped renewing.
                 let mut builder = new_builder(&request.name).drain_timeout(Duration::MAX);
                 if request.process_binding.is_some() && !has_followers_poll {
                     builder = builder.followers_poll_every(POLL_FOR_EXIT);
