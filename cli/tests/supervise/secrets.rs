@@ -3,7 +3,8 @@
 use std::net::TcpListener;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
-use dynamo_elector_rig::cli::{Aws, Place, Remote, Server};
+use dynamo_elector_rig::cli::aws::Aws;
+use dynamo_elector_rig::cli::{Place, Remote, Server};
 
 use crate::cron_support::{job, reload};
 use crate::support::output;
