@@ -142,6 +142,30 @@ fn each_build_goes_on_with_the_records_of_the_other() {
     println!("{} runs", due.len());
 }
 
+#[test]
+fn triggers_that_one_build_cancels_do_not_run_under_a_leader_of_either_build() {
+    for (operator, leader) in
+        [(Build::Current, Build::Released), (Build::Released, Build::Current), (Build::Current, Build::Current)]
+    {
+        let _case = case!(operator, leader);
+        let fleet = Fleet::new();
+        let place = fleet.place(operator);
+        place.write("crontab", "#: name=j\n@manually echo $JOB_RUN_ID >> runs; test -e go || exec sleep 100");
+        let _cron = fleet.place(leader).cron(&[]);
+        wait_until("the first trigger", || place.run("jobs e trigger j").code == 0);
+        let first = place.wait_for_line("runs", "j@");
+        for _ in 0..3 {
+            place.run("jobs e trigger j").ok();
+        }
+
+        place.run("jobs e cancel j").ok();
+
+        place.write("go", "");
+        let last = fleet.place(operator.other()).run("jobs e trigger j --wait --json").ok().json();
+        assert_eq!(place.lines("runs"), [first.as_str(), last["run_id"].as_str().unwrap()]);
+    }
+}
+
 /// Checks that the binary of `reader` can read the records of all three jobs, and reports at least `earlier_runs` runs
 /// of the first job.
 #[track_caller]
