@@ -10,7 +10,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
-use super::requests::job::{JobAction, JobRequest, ScheduleTarget};
+use super::requests::ScheduleTarget;
+use super::requests::job::{JobAction, JobRequest};
 use super::snapshot::ElectionSnapshot;
 
 /// The shortest delay between two reads of a schedule.

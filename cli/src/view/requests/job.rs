@@ -1,33 +1,12 @@
 //! Requests that concern one scheduled job.
 
-use std::time::Duration;
-
-use anyhow::Context;
 use dynamo_elector::schedule::{Cancellation, JobPause, JobStatus, ScheduleAdmin};
-use dynamo_elector::{Error, ErrorKind, Key, LockClient};
-use tokio::time::timeout;
+use dynamo_elector::{Error, ErrorKind};
 
 use super::job_pause::wait_until_stopped;
 use super::outcome::{OutcomeKind, RequestOutcome};
+use super::schedule_target::ScheduleTarget;
 use super::wait::RequestWait;
-use crate::output::format_duration;
-
-/// How long the leader may take to confirm a request, if the wait has no limit.
-const CONFIRMATION_LIMIT: Duration = Duration::from_secs(30);
-
-/// The schedule that a request concerns, and its election.
-#[derive(Debug, Clone)]
-pub(crate) struct ScheduleTarget {
-    pub(crate) admin: ScheduleAdmin,
-    pub(super) locks: LockClient,
-    pub(super) election: Key,
-}
-
-impl ScheduleTarget {
-    pub(crate) fn new(locks: &LockClient, election: Key) -> Result<Self, Error> {
-        Ok(Self { admin: ScheduleAdmin::new(locks, election.clone())?, locks: locks.clone(), election })
-    }
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobAction {
@@ -104,7 +83,7 @@ impl JobRequest {
             }
             StoredJobAction::Cancel(cancellation) => {
                 let ended = until_ended(&self.schedule.admin, cancellation);
-                confirm(&mut wait, "the cancellation", "the run may still go on", ended).await
+                wait.confirm("the cancellation", "the run may still go on", ended).await
             }
         }
     }
@@ -136,23 +115,4 @@ async fn until_ended(admin: &ScheduleAdmin, cancellation: &mut Cancellation) -> 
         ends.push(format!("{run_id} withdrawn"));
     }
     Ok(RequestOutcome::done(ends.join(", ")))
-}
-
-/// Waits until the leader has carried out a request. For the messages, `request` names the request, and `risk` says
-/// what can still happen until the leader has confirmed it.
-pub(super) async fn confirm(
-    wait: &mut RequestWait,
-    request: &str,
-    risk: &str,
-    confirmation: impl Future<Output = Result<RequestOutcome, Error>> + Send,
-) -> anyhow::Result<RequestOutcome> {
-    let unconfirmed = format!("{request} is stored, but no leader has confirmed it");
-    wait.report(&format!("{unconfirmed} yet: {risk}"));
-
-    let time_left = wait.time_left();
-    let Ok(result) = timeout(time_left.unwrap_or(CONFIRMATION_LIMIT), confirmation).await else {
-        let limit = if time_left.is_some() { wait.limit } else { CONFIRMATION_LIMIT };
-        return Ok(RequestOutcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(limit))));
-    };
-    result.with_context(|| format!("{request} was stored, but {risk}"))
 }

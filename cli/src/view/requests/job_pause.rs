@@ -8,8 +8,8 @@ use dynamo_elector::schedule::{JobPause, JobStatus, PauseStatus, RunState, RunSt
 use dynamo_elector::{Error, ErrorKind};
 use tokio::time::Instant;
 
-use super::job::{ScheduleTarget, confirm};
 use super::outcome::{OutcomeKind, RequestOutcome};
+use super::schedule_target::ScheduleTarget;
 use super::step_down::{LeaderReaction, StepDownTracker};
 use super::wait::RequestWait;
 use crate::output::ago;
@@ -35,8 +35,7 @@ pub(super) async fn wait_until_stopped(
     loop {
         // If somebody has ended the pause and begun another, the leader must confirm that one too.
         if confirmed != Some(latest) {
-            let outcome =
-                confirm(&mut wait, "the pause", "runs may still start", until_confirmed(schedule, job)).await?;
+            let outcome = wait.confirm("the pause", "runs may still start", until_confirmed(schedule, job)).await?;
             if outcome.status != OutcomeKind::Done {
                 return Ok(outcome);
             }

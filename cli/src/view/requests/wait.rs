@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use dynamo_elector::{Error, Key, LockClient, LockRecord};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::outcome::RequestOutcome;
-use crate::output::Output;
+use crate::output::{Output, format_duration};
 
 /// The time between two reads grows with the wait, so that a drain of an hour costs few reads.
 const SHORTEST_POLL: Duration = Duration::from_millis(250);
 const LONGEST_POLL: Duration = Duration::from_secs(2);
 /// How long the HTTP API, the pages and `top` wait for the effect of a request.
 const BACKGROUND_LIMIT: Duration = Duration::from_secs(300);
+/// How long the leader may take to confirm a request for a job, if the wait has no limit.
+const CONFIRMATION_LIMIT: Duration = Duration::from_secs(30);
 /// How long a failing read is retried while waiting for a leader to drain. The library retries an operator's write for
 /// the same time.
 const RETRY_READS_FOR: Duration = Duration::from_secs(15);
@@ -65,6 +68,25 @@ impl RequestWait {
         let waited = self.began.elapsed();
         let poll = (waited / 20).min(LONGEST_POLL).min(self.limit.saturating_sub(waited));
         sleep(poll.max(SHORTEST_POLL)).await;
+    }
+
+    /// Waits until the leader has carried out a request. For the messages, `request` names the request, and `risk` says
+    /// what can still happen until the leader has confirmed it.
+    pub(super) async fn confirm(
+        &mut self,
+        request: &str,
+        risk: &str,
+        confirmation: impl Future<Output = Result<RequestOutcome, Error>> + Send,
+    ) -> anyhow::Result<RequestOutcome> {
+        let unconfirmed = format!("{request} is stored, but no leader has confirmed it");
+        self.report(&format!("{unconfirmed} yet: {risk}"));
+
+        let time_left = self.time_left();
+        let Ok(result) = timeout(time_left.unwrap_or(CONFIRMATION_LIMIT), confirmation).await else {
+            let limit = if time_left.is_some() { self.limit } else { CONFIRMATION_LIMIT };
+            return Ok(RequestOutcome::in_progress(format!("{unconfirmed} within {}: {risk}", format_duration(limit))));
+        };
+        result.with_context(|| format!("{request} was stored, but {risk}"))
     }
 
     /// Reads an election's record at the next poll.
