@@ -200,6 +200,5 @@ async fn lease_of_a_member_is_not_unlocked_even_if_its_map_is_out_of_sight() {
 
     let refused = table.run("unlock g#member#0 --yes").ends_with(exit::UNKNOWN);
     assert_contains(refused.stderr, "belongs to a group of shards");
-    let club = table.run("status club#member#0 --json").json();
-    table.run(&["unlock", "club#member#0", "--yes", "--holder", club["leader"]["owner"].as_str().unwrap()]).ok();
+    table.run("unlock club#member#0 --yes --holder third-party").ok();
 }

@@ -51,6 +51,7 @@ pub(super) async fn operates_jobs() -> Faults {
     operator.wait_for_run(&run).await.unwrap();
     assert!(operator.jobs().await.unwrap()[0].paused.is_some());
     assert!(!operator.try_pause("sweep", "ops", "a test").await.unwrap().is_own);
+    assert!(operator.job("sweep").await.unwrap().is_some());
     operator.summary().await.unwrap();
 
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(5);
@@ -58,6 +59,7 @@ pub(super) async fn operates_jobs() -> Faults {
     operator.cancel_backfill("sweep").await.unwrap();
     operator.cancel("sweep").await.unwrap();
     assert!(operator.resume("sweep").await.unwrap());
+    assert_eq!(operator.end_pauses("sweep").await.unwrap(), [""; 0]);
 
     // The command `jobs list` also reads the election's record, to report whether there is a leader.
     assert_matches!(locks.get("nightly-billing").await, Ok(Some(_)));
