@@ -9,6 +9,7 @@ mod partner;
 mod paused_loops;
 #[path = "../../../examples/on_elected/poller.rs"]
 mod poller;
+mod shard_state;
 mod short_outages;
 
 /// Checks that `page` has the item of `source` that begins with `start`, apart from indentation and doc comment marks.
