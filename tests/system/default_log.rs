@@ -5,13 +5,13 @@ use std::io::Read;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::shards::Shards;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, LockClient, Timing, WorkResult};
-use dynamo_elector_rig::checks::{assert_contains, assert_valid, case};
+use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_invalid, assert_valid, case};
 use dynamo_elector_rig::cli::{Running, wait_until};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -247,4 +247,37 @@ async fn lead_under_a_late_blocking_subscriber(locks: &LockClient) {
 #[test]
 fn blocking_subscriber_that_is_installed_after_the_client_delays_no_heartbeat() {
     stderr_of("late_subscriber");
+}
+
+/// A logger of the crate `log` runs within the SDK's requests, on the keeper. So does the script that blocks here.
+#[tokio::test]
+async fn guarded_work_stops_in_time_while_a_logger_blocks_the_keeper() {
+    let timing = Timing::aggressive();
+    let faults = Faults::none();
+    let engine = Embedded::in_memory().unwrap();
+    let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
+    let locks = builder.timing(timing).build().await.unwrap();
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let leadership = elector.campaign().await.unwrap();
+
+    let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+    faults.set(move |_| {
+        _ = blocked.recv();
+        Fault::Deliver
+    });
+    let blocked_at = Instant::now();
+    let mut last_step = Duration::ZERO;
+    let steps = async {
+        loop {
+            // The time is read before the guard's next check, so a slow machine cannot make the test fail.
+            let began = blocked_at.elapsed();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            last_step = began;
+        }
+    };
+    _ = tokio::time::timeout(timing.lease(), leadership.guard(steps)).await;
+
+    assert_invalid(&leadership);
+    assert_in_range("the last step", last_step, ..=timing.validity());
+    drop(unblock);
 }

@@ -1,7 +1,10 @@
 //! Which failures are logged as errors, the only level that `EnvFilter` shows by default.
 
+use std::future::pending;
+
 use dynamo_elector::Elector;
-use dynamo_elector::schedule::Job;
+use dynamo_elector::schedule::{Job, Run, RunState};
+use dynamo_elector::shards::Shard;
 use dynamo_elector::testing::{Fault, ScriptedGroup};
 
 use crate::checks::{assert_contains, assert_in_range, case};
@@ -54,6 +57,56 @@ async fn work_that_keeps_failing_is_logged_as_an_error_at_a_limited_rate() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn work_that_a_deploy_stops_is_no_error() {
+    for work in [Work::Elector, Work::Job, Work::Shard] {
+        let _case = case!(work);
+        let (lines, _guard) = Lines::record();
+        let locks = scheduler().await;
+
+        match work {
+            Work::Elector => {
+                let elector = Elector::builder(&locks, "e").build().unwrap();
+                let lead = elector.run_until(sleep(5_000), async |leadership| leadership.guard(pending()).await?);
+                lead.await.unwrap();
+            }
+            Work::Job => {
+                let job = Job::every("tick", seconds(1)).at_least_once();
+                let (_, service) = run_job(&locks, job, async |run: Run| run.guard(pending()).await?);
+                sleep(5_000).await;
+                service.shutdown().await.unwrap();
+            }
+            Work::Shard => {
+                let group = ScriptedGroup::new("g", async |shard: Shard| shard.guard(pending()).await?).await.unwrap();
+                let member = group.join(|member| member.count(4)).await.unwrap();
+                group.settle().await.unwrap();
+                member.leave().await.unwrap();
+            }
+        }
+
+        assert_eq!(errors(&lines), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_run_is_no_error() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let job = Job::on_trigger("bill").at_most_once();
+    let (schedule, service) = run_job(&locks, job, async |run: Run| run.guard(pending()).await?);
+    let admin = schedule.admin();
+    sleep(1_000).await;
+    let run_id = admin.trigger("bill").await.unwrap();
+    sleep(12_000).await;
+
+    admin.cancel("bill").await.unwrap();
+    let ended = admin.wait_for_run(&run_id).await.unwrap();
+    service.shutdown().await.unwrap();
+
+    assert_eq!(ended.state, RunState::Cancelled);
+    assert_eq!(errors(&lines), [""; 0]);
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Record {
     Election,
@@ -93,7 +146,7 @@ async fn errors_during(record: Record, fault: Fault) -> Vec<String> {
             service.shutdown().await.unwrap();
         }
         Record::ShardMap => {
-            let group = ScriptedGroup::new("g", async |_| std::future::pending().await).await.unwrap();
+            let group = ScriptedGroup::new("g", async |_| pending().await).await.unwrap();
             let member = group.join(|member| member.count(1)).await.unwrap();
             group.settle().await.unwrap();
             member.faults().set(on_key("g#shards"));
