@@ -101,8 +101,20 @@ impl<S: tracing::Subscriber> Layer<S> for LibraryTrace {
 
 /// The requests are signed and sent over HTTP. No trace event of any level and no metric label contains credentials or
 /// the content of records. Tracing is off on the thread that renews leases, where the SDK would trace whole requests.
+///
+/// The test needs a new process, because the subscriber would get some events of other tests' keepers: a keeper notices a
+/// new subscriber only when it wakes.
 #[test]
 fn credentials_and_data_never_appear_in_telemetry() {
+    assert_passes_in_new_process("observability::secrets_subprocess");
+}
+
+#[test]
+#[ignore = "started by the test before it, as a process of its own"]
+fn secrets_subprocess() {
+    if std::env::var_os("INSTALLS_SUBSCRIBER").is_none() {
+        return;
+    }
     let trace = LibraryTrace::install();
     let recorder = global_recorder();
     let server = Server::start();
@@ -154,8 +166,13 @@ async fn late_subscriber_subprocess() {
 /// A process can install only one global subscriber, so this test needs a new process.
 #[test]
 fn subscriber_that_is_installed_after_the_client_gets_its_events() {
+    assert_passes_in_new_process("observability::late_subscriber_subprocess");
+}
+
+#[track_caller]
+fn assert_passes_in_new_process(test: &str) {
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "observability::late_subscriber_subprocess", "--ignored"])
+        .args(["--exact", test, "--ignored"])
         .env("INSTALLS_SUBSCRIBER", "1")
         .output()
         .unwrap();
