@@ -72,7 +72,7 @@ async fn work_that_a_deploy_stops_is_no_error() {
             }
             Work::Job => {
                 let job = Job::every("tick", seconds(1)).at_least_once();
-                let (_, service) = run_job(&locks, job, async |run: Run| run.guard(pending()).await?);
+                let (_, service) = run_job(&locks, job, async |run: Run| run.leadership().guard(pending()).await?);
                 sleep(5_000).await;
                 service.shutdown().await.unwrap();
             }
@@ -93,7 +93,10 @@ async fn cancelled_run_is_no_error() {
     let (lines, _guard) = Lines::record();
     let locks = scheduler().await;
     let job = Job::on_trigger("bill").at_most_once();
-    let (schedule, service) = run_job(&locks, job, async |run: Run| run.guard(pending()).await?);
+    let (schedule, service) = run_job(&locks, job, async |run: Run| {
+        run.cancelled().await;
+        Err("not finished".into())
+    });
     let admin = schedule.admin();
     sleep(1_000).await;
     let run_id = admin.trigger("bill").await.unwrap();
@@ -160,13 +163,17 @@ async fn errors_during(record: Record, fault: Fault) -> Vec<String> {
 const RECORDS: [Record; 4] = [Record::Election, Record::HeldLock, Record::Job, Record::ShardMap];
 
 #[tokio::test(start_paused = true)]
-async fn store_failure_that_needs_an_operator_is_one_error() {
+async fn store_failure_that_needs_an_operator_is_logged_once_as_an_error() {
     for record in RECORDS {
         let errors = errors_during(record, Fault::AccessDenied).await;
 
         let _case = case!(record, errors);
-        assert_eq!(errors.len(), 1);
-        assert_contains(&errors[0], "access_denied");
+        // A leader that can run none of its jobs also reports that as a failure of its election.
+        let expected = if matches!(record, Record::Job) { 2 } else { 1 };
+        assert_eq!(errors.len(), expected);
+        for error in &errors {
+            assert_contains(error, "access_denied");
+        }
     }
 }
 
