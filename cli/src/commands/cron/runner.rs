@@ -207,7 +207,7 @@ impl JobRunner {
 
         // A signal to all processes ends the command before this program has announced its handoff. The schedule counts
         // an error as an interruption only once the drain has begun.
-        if stop_reason == Some(RunStopReason::EndOfTerm) {
+        if stop_reason == Some(RunStopReason::EndOfTerm) && self.supervisor.stop_signal().is_some() {
             lease.run.leadership().cancelled().await;
         }
 

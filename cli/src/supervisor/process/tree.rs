@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{PipeWriter, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ use super::release::{ReleaseOnCrash, TreeRegistration};
 use super::requirements::check_system;
 use super::send_signal::SignalTarget;
 use super::shim::{CommandSetup, prefixed_variable, word_variable};
-use super::start_error::{SHORTAGE_EXIT_CODE, TemporaryStartError};
+use super::start_error::TemporaryStartError;
 use super::terminal::{ForegroundJob, take_terminal_back, take_terminal_from};
 use crate::supervisor::clock::boot_time;
 use crate::supervisor::command_line::{CommandKind, CommandLine};
@@ -438,14 +438,12 @@ fn spawn_guard(
 /// Builds the error for a failed handshake. If the guard has died, its exit status says more than the socket's error.
 async fn explain_failed_start(guard: &GuardHandle, error: std::io::Error) -> anyhow::Error {
     _ = tokio::time::timeout(GUARD_EXIT_TIMEOUT, guard.ended()).await;
-    match guard.exit_status() {
-        // The kernel sends SIGKILL when it lacks memory.
-        Some(status)
-            if status.code() == Some(SHORTAGE_EXIT_CODE.into()) || status.signal() == Some(Signal::KILL.as_raw()) =>
-        {
-            TemporaryStartError::GuardEnded.into()
-        }
-        Some(status) => anyhow!("the guard has ended before it could start the command: {status}"),
-        None => anyhow::Error::new(error).context("can't pass the command's stdin to the guard"),
+    let Some(status) = guard.exit_status() else {
+        return anyhow::Error::new(error).context("can't pass the command's stdin to the guard");
+    };
+
+    match TemporaryStartError::of_guard_exit(status) {
+        Some(cause) => cause.into(),
+        None => anyhow!("the guard has ended before it could start the command: {status}"),
     }
 }
