@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::commands::lock::once_archive;
 use crate::commands::table::policy::IamAction::{GetItem, UpdateItem};
 use crate::commands::table::policy::{IamGrant, IamRole};
 use crate::view::scan::SELF_TEST_SUFFIX;
@@ -109,6 +110,7 @@ impl ProbePlan<'_> {
                 matches!(grant.action, GetItem | UpdateItem)
                     && (self.fence_record || !grant.suffix.ends_with("#fence"))
                     && (self.self_test || !grant.suffix.contains(SELF_TEST_SUFFIX))
+                    && grant.suffix != once_archive::SUFFIX
             });
         }
         grants
