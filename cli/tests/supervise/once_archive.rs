@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{Embedded, LockClient};
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks};
 use dynamo_elector_rig::cli::aws::Aws;
@@ -43,6 +44,22 @@ async fn displaced_keys_do_not_run_again() {
     assert_eq!(aws.denied(), [""; 0]);
     assert_lacks(aws.table.run("list").ok().stdout, ARCHIVE);
     assert_contains(aws.table.run("list --all").ok().stdout, ARCHIVE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_hashes_keep_their_meaning() {
+    const START_OF_SHA_256_OF_ABC: [u8; 8] = [0xba, 0x78, 0x16, 0xbf, 0x8f, 0x01, 0xcf, 0xea];
+    let place = Place::with_table();
+    let locks = client(&place).await;
+    let id = || AttributeValue::S("id".to_owned());
+    let hashes = AttributeValue::B([[0; 8], START_OF_SHA_256_OF_ABC].concat().into());
+    let lock = locks.acquire("billing").attribute("onceArchive", id()).await.unwrap();
+    let archive = locks.acquire(ARCHIVE).attribute("onceArchive", id()).attribute("onceHashes", hashes).await.unwrap();
+    lock.release().await.unwrap();
+    archive.release().await.unwrap();
+
+    assert_eq!(place.run("lock billing --once abc -- echo ran").ok().stdout, "");
+    assert_eq!(place.run("lock billing --once abd -- echo ran").ok().stdout, "ran\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -343,8 +343,14 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
     ];
     events.sort_by_key(|(at, _)| *at);
 
-    let leftovers = rng.choice([LeftoverPolicy::Kill, LeftoverPolicy::AwaitAfterSuccess(timeout)]).unwrap();
+    let policies =
+        [LeftoverPolicy::Kill, LeftoverPolicy::AwaitAfterSuccess(timeout), LeftoverPolicy::MustFinish(timeout)];
+    let leftovers = rng.choice(policies).unwrap();
+    let must_finish = leftovers == LeftoverPolicy::MustFinish(timeout);
     let work_ends_at = if leftovers == LeftoverPolicy::Kill { exit_at } else { dead_at.min(exit_at + timeout) };
+    let unfinished_at = exit_at + timeout + ms(1_000);
+    let succeeds = if must_finish { dead_at < stop_at && dead_at <= unfinished_at } else { work_ends_at < stop_at };
+
     let mut execution = CommandExecution::new(StopPolicy { signal: None, timeout }, leftovers);
     let mut now = ms(0);
     let mut done = Vec::new();
@@ -366,9 +372,10 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
             match action {
                 Finish(outcome) => {
                     assert_eq!(event, AllDead);
-                    assert_eq!(outcome == Some(Exited(0)), work_ends_at < stop_at, "{outcome:?}");
+                    assert_eq!(outcome == Some(Exited(0)), succeeds, "{outcome:?}");
                     return outcome.unwrap();
                 }
+                SignalLeftovers(SIGCONT) if done.contains(&TerminateIdle) => {}
                 Signal(_) | SignalLeftovers(_) => {
                     assert!(now >= stop_at.min(work_ends_at), "{action:?} is sent too early");
                     assert!(!done.contains(&action), "{action:?} is sent twice");
@@ -378,11 +385,18 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
                     assert!(done.contains(&if exit_at < now { SignalLeftovers(SIGTERM) } else { Signal(SIGTERM) }));
                 }
                 Kill if snapshot.is_valid => {
-                    let was_warned = done.contains(&TerminateLeftovers) || done.contains(&SignalLeftovers(SIGTERM));
+                    let warnings = [TerminateLeftovers, TerminateUnfinished, SignalLeftovers(SIGTERM)];
+                    let was_warned = warnings.iter().any(|warning| done.contains(warning));
                     assert!(was_warned, "leftovers are killed without SIGTERM");
                     assert!(now >= (work_ends_at + ms(1_000)).min(stop_at + timeout), "the time after SIGTERM was cut");
                 }
-                TerminateLeftovers => assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut"),
+                TerminateLeftovers | TerminateIdle => {
+                    assert_eq!(now, exit_at + timeout, "the time of the leftovers was cut");
+                }
+                TerminateUnfinished => {
+                    assert_eq!(now, unfinished_at, "the time of the working leftovers was cut");
+                    execution.mark_unfinished();
+                }
                 KillLeftovers => panic!("leftovers are killed without SIGTERM"),
                 _ => {}
             }
@@ -410,7 +424,7 @@ fn commands_of_one_lease_get_their_time_and_never_outlive_it() {
         outcomes.extend(commands.unwrap_or_else(|_| panic!("seed {seed}")));
     }
 
-    for outcome in [Exited(0), Stopped(0), Stopped(137)] {
+    for outcome in [Exited(0), Stopped(0), Stopped(137), Unfinished] {
         assert!(outcomes.contains(&outcome), "{outcome:?}");
     }
 }

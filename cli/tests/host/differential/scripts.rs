@@ -92,8 +92,8 @@ except KeyboardInterrupt:
 /// program that replaces `WRAP`. When the job has ended, the calling shell appends `.` to `work.out`.
 const UNDER_TIMEOUT: &str =
     r#"sh -c 'echo $$ > pid; exec "$@"' sh WRAP timeout 60 bash job; flock lockfile echo . >> work.out"#;
-/// Leaves a daemon that cleans up on SIGTERM, as `git gc` does. Its cleanup is to write `tidy` to `gc.out`.
-const LEAVES_DAEMON: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPID > pid; while :; do sleep 0.1; done) &
+/// Leaves a background process that cleans up on SIGTERM. Its cleanup is to write `tidy` to `gc.out`.
+const LEAVES_WORKER: &str = "(trap 'echo tidy > gc.out; exit' TERM; echo $BASHPID > pid; while :; do sleep 0.1; done) &
     until test -s pid; do sleep 0.1; done";
 /// Runs the job from a prompt in a terminal of its own, and closes that terminal. All processes inherit the lock on
 /// `lockfile`, so the test can wait for their end by taking that lock.
@@ -132,6 +132,7 @@ pub(super) const SAME: &[Script] = &[
     job("setsid sh -c 'echo > busy.out; sleep 0.3; rm busy.out; echo tidy > gc.out' &", "tidy").like_flock(),
     job("coproc { sort > sorted.out; }; echo line >&${COPROC[1]}", "line").like_flock(),
     job("sleep 20 & trap 'kill $!' EXIT; sleep 0.3", "next 0").like_flock(),
+    job("exec > >(tee log.out); echo deployed", "deployed").like_flock().with_both_guards(),
     job("timeout 0.1 sleep 20", "next 124"),
     job("all: a b\na b:\n\t@echo made > $@.out\nouter:\n\t+@$(W) make -sf job", "made")
         .called("make -sj2 -f job outer W=\"WRAP\""),
@@ -210,8 +211,8 @@ pub(super) const DIFFERENT: &[Difference] = &[
         lock_shows: "No such process",
     },
     Difference {
-        listed_as: "Daemons don't survive.",
-        script: job(LEAVES_DAEMON, "next 0")
+        listed_as: "Background work must finish",
+        script: job(LEAVES_WORKER, "next 0")
             .called("WRAP bash job; kill -9 $(cat pid); true")
             .with_options("--stop-timeout 100ms")
             .with_both_guards(),
