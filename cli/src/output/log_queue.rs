@@ -11,8 +11,11 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::journald;
+use super::library_phrases::replace_library_phrases;
+use super::log_options::LogFormat;
+use super::stderr_line::{format_message, print, write_to_stderr};
 use super::stream::Stream;
-use super::{LogFormat, format_message, journald, print, replace_library_phrases, write_to_stderr};
 
 /// How many bytes of log lines are queued while stderr is blocked.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
