@@ -176,7 +176,7 @@ fn late_reader_of_the_log_gets_the_errors_and_a_count_of_the_rest() {
     place.write("crontab", &format!("{warned}#: name=bill\n@every 1s exit 3"));
     let path = format!("{}crontab", "./".repeat(1_000));
     let (reader, writer) = full_pipe();
-    let mut command = place.with_timing("economy").command(&["cron", "e", &path, "--on-failure", ": > failed"]);
+    let mut command = place.with_timing("economy").command(&["cron", "e", &path, "--on-failure", ": > $JOB_FAILURE"]);
     command.stderr(writer);
     let mut cron = Running::start(command);
     wait_until("the failure", || has_file(&place, "failed"));
