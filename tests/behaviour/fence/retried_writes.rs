@@ -25,7 +25,7 @@ use super::user_table::{TABLE, UserTable};
 use crate::checks::{assert_contains, assert_error, assert_in_range, assert_matches, case};
 use crate::fixture::{TestClient, candidate, fence_record};
 use crate::setup::new_elector;
-use crate::support::{between, number, refusal, seconds, sleep, text, within};
+use crate::support::{between, number, refusal, seconds, sleep, slow, text, within};
 
 /// The limit that the documentation of `send` and `transact` states.
 const MAX_ATTEMPTS: u64 = 8;
@@ -284,6 +284,18 @@ async fn add_is_retried_if_no_connection_could_be_opened() {
 
     assert_matches!(counter.fence.condition().send(counter.add_one()).await, Ok(Fenced::Applied(_)));
     assert_eq!(counter.value().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_is_not_reported_as_refused_while_an_attempt_may_still_arrive() {
+    let counter = Counter::with_faults(&first_fault(slow(30_000, 0)), 1).await;
+    let update = Update::builder().table_name(TABLE).key("id", text("counter")).update_expression("ADD n :one");
+    let update = update.condition_expression("n = :one").expression_attribute_values(":one", number(1));
+    let add_one_to_one = TransactWriteItem::builder().update(update.build().unwrap()).build();
+
+    let outcome = counter.fence.transact(counter.client.transact_write_items().transact_items(add_one_to_one)).await;
+
+    assert_error(outcome, ErrorKind::Unavailable, MAY_BE_APPLIED);
 }
 
 /// DynamoDB recognises the retries of a transaction for ten minutes. By default, the SDK waits five for each response.
