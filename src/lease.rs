@@ -15,6 +15,8 @@ mod fencing;
 mod hold;
 mod keeper;
 mod key_sets;
+mod late_release;
+mod overtime;
 mod pauses;
 mod random;
 mod record_cache;

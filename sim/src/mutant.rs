@@ -42,6 +42,10 @@ pub(crate) enum Mutant {
     EnsuredTimeIgnored,
     /// R7 broken: a drain has no timeout.
     DrainWithoutBound,
+    /// R7 broken: a lease is left to expire at the drain timeout, although a blocking thread runs.
+    BlockingThreadIgnored,
+    /// R7 broken: a lease that is renewed for a blocking thread stays valid.
+    ValidInOvertime,
     /// R7 broken: a release that finds no record counts as done, although a late claim may still create the record.
     AbsentIsReleased,
     /// R8 broken: a late response revives a lease that is past its deadline.
@@ -234,6 +238,8 @@ pub(crate) enum Mutant {
     RemovesOwnedName,
     /// G10 broken: a shard whose handle has outlived its work is given away at once, instead of one lease later.
     StuckShardMovesAtOnce,
+    /// G10 broken: a shard moves one lease after its drain, although a blocking thread runs.
+    ShardMovesBesideThread,
 }
 
 /// Whether a mutant is on, which it never is without the feature `mutants`.

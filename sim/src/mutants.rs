@@ -46,6 +46,8 @@ expected! {
     "R7" "the release of an expired lock does not wait for its user": ReleaseBesideHandle breaks "I5";
     "R7" "the release does not wait for ensured time": EnsuredTimeIgnored breaks "I5";
     "R7" "work may drain without a bound": DrainWithoutBound breaks "R7";
+    "R7" "the lease is not renewed for a blocking thread": BlockingThreadIgnored breaks "R7";
+    "R7" "a lease that is renewed for a blocking thread stays valid": ValidInOvertime breaks "R7";
     "R7" "a release that finds no record is over": AbsentIsReleased breaks "R7";
     "R7" "the lease of a dead process is released while its work runs": CrashReleaseDuringWork breaks "I5";
     "R3" "the release of a dead process names its owner, not versions": CrashReleaseNamesOwner breaks "I1" | "I3" | "I5" | "R4";

@@ -14,14 +14,15 @@ use super::control::{
 use super::driver::LeaseDriver;
 use super::event::{Acquired, LeaseEvent, LeaseObserver};
 use super::fencing::FencingTokens;
-use super::record_cache::SeenTerm;
+use super::late_release::LateRelease;
+use super::overtime::Overtime;
 use super::registry::{HeldLease, not_held};
 use super::request::{AcquireRequest, AcquireResult, Purpose};
 use super::sleep::sleep_until;
 use super::state::LeaseState;
 use crate::panics::catch_panic;
-use crate::protocol::{EndReason, LockRelease, Moment, Phase, ReleaseOutcome, Term, TermStep, Work};
-use crate::store::{DataChange, Key};
+use crate::protocol::{EndReason, LockRelease, Moment, Phase, ReleaseOutcome, Term, TermStep};
+use crate::store::Key;
 
 /// A lease that has been handed out.
 struct Hold<'a> {
@@ -50,9 +51,10 @@ enum Turn {
 pub(super) enum Unreleased {
     Unconfirmed(UnconfirmedRelease),
     Expired(LateRelease),
+    Overtime(Box<Overtime>),
 }
 
-/// Hands the lease to its caller and drives it until its release is over.
+/// Hands the lease to its caller and drives it until its release is over, or its overtime begins.
 pub(super) async fn hold(
     mut driver: Box<LeaseDriver>,
     request: &AcquireRequest,
@@ -86,31 +88,32 @@ pub(super) async fn hold(
     }
     hold.drive(&context, &requests).await;
 
-    let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Unknown);
+    // Without an outcome the lease is in overtime, for which its user does not wait.
+    let outcome = hold.driver.outcome().unwrap_or(ReleaseOutcome::Expired);
     hold.waiters.fail_all(not_held());
     if outcome == ReleaseOutcome::Released && request.is_election() {
-        context.with_cached(&request.key, |cached| {
-            // Nothing was awaited since the response, so this is the version of the release.
-            let version = cached.known.observation.version().cloned();
-            cached.seen = version.map(|version| SeenTerm::released(version, hold.driver.ended_term()));
-        });
+        hold.driver.cache_released_term();
     }
 
-    let driver = hold.driver;
+    let Hold { driver, term, handle_exists, .. } = hold;
     guard.disarm(outcome);
     // The observer updates the status first, so that callers who wait for the outcome find the new status.
     driver.observer().on_event(LeaseEvent::Released { outcome });
     driver.publish_rejected_data(&state);
     state.finish(outcome);
 
-    let releases_on_drop = !request.is_election();
+    let is_election = request.is_election();
     let report_index = context.add_to_shutdown_report(&request.key, outcome);
     match (outcome, report_index) {
+        _ if term.has_begun_overtime() => {
+            let lease = LateRelease { driver, state, requests, is_election };
+            Some(Unreleased::Overtime(Box::new(Overtime::begin(lease, term, handle_exists, &request.key))))
+        }
         (ReleaseOutcome::Unknown, Some(report_index)) => {
             Some(Unreleased::Unconfirmed(UnconfirmedRelease { report_index, driver }))
         }
         (ReleaseOutcome::Expired, None) => {
-            Some(Unreleased::Expired(LateRelease { driver, state, requests, releases_on_drop }))
+            Some(Unreleased::Expired(LateRelease { driver, state, requests, is_election }))
         }
         _ => None,
     }
@@ -128,7 +131,7 @@ impl Hold<'_> {
         let mut are_handles_gone = false;
         let mut turn = Turn::User;
 
-        while self.driver.outcome().is_none() {
+        while self.driver.outcome().is_none() && !self.term.has_begun_overtime() {
             if turn == Turn::Driver {
                 // R10: the tasks of other leases get a turn too.
                 tokio::task::yield_now().await;
@@ -243,13 +246,7 @@ impl Hold<'_> {
             let now = self.state.clock().now();
             self.driver.publish(&self.state, now);
 
-            let work = Work {
-                in_progress: self.state.has_work(),
-                handle_exists: self.handle_exists,
-                ensured_until: self.state.ensured_until(),
-                ran_short: self.state.ran_short(),
-                watchdog_fed: self.request.watchdog_fed(),
-            };
+            let work = self.state.work(self.handle_exists, self.request.watchdog_fed());
             let step = self.term.step(self.driver.holder(), work, now);
             match step {
                 TermStep::Wait => {}
@@ -259,6 +256,10 @@ impl Hold<'_> {
                     self.driver.record_end_of_drain();
                     // Callers must not wait for the release, which may take as long as the lease. No heartbeat follows.
                     self.waiters.fail_all(not_held());
+                }
+                TermStep::BeginOvertime => {
+                    self.end_validity();
+                    return;
                 }
                 TermStep::LogAbort => {
                     self.end_validity();
@@ -408,52 +409,6 @@ fn end(state: &Arc<LeaseState>, observer: &dyn LeaseObserver, reason: EndReason)
         observer.on_event(LeaseEvent::Ended { state, reason });
     } else if reason.is_forced() {
         observer.on_event(LeaseEvent::ValidityEnded);
-    }
-}
-
-/// Releases an expired lease when its user gives it up after all (R7).
-pub(super) struct LateRelease {
-    driver: Box<LeaseDriver>,
-    state: Arc<LeaseState>,
-    requests: ControlReceiver,
-    /// Whether dropping the last handle releases the lease. It does not for a leadership, which is also dropped while
-    /// work that did not stop in time is still running.
-    releases_on_drop: bool,
-}
-
-impl LateRelease {
-    /// Waits until the user gives the lease up, and then releases it. Returns without a release at a shutdown.
-    pub(super) async fn when_given_up(mut self) {
-        self.driver.detach();
-        let closing = self.driver.context().closing.clone();
-
-        let (data, delete, reply) = loop {
-            let request = tokio::select! { biased;
-                request = self.requests.next(HeartbeatFilter::All) => request,
-                () = closing.cancelled() => return,
-            };
-            match request {
-                Some(ControlRequest::Release { data, delete, late }) => break (data, delete, Some(late)),
-                Some(ControlRequest::Heartbeat(heartbeat)) => reply_to_all(heartbeat.waiters, &Err(not_held())),
-                Some(ControlRequest::Resign(_)) => {}
-                None if self.releases_on_drop => break (DataChange::Keep, false, None),
-                None => return,
-            }
-            // R10: a user who sends requests in a loop must not delay other leases.
-            tokio::task::yield_now().await;
-        };
-
-        // I5: nothing is released while work runs.
-        if !self.state.has_work() {
-            self.driver.release_late(data, delete);
-        }
-        let is_released = self.driver.finish().await == ReleaseOutcome::Released;
-        self.driver.publish_rejected_data(&self.state);
-
-        if let Some(reply) = reply {
-            // The caller may have gone. Its waker is user code, which may panic.
-            catch_panic(|| _ = reply.send(is_released));
-        }
     }
 }
 

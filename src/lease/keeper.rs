@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
 
-use super::acquire::acquire;
+use super::acquire::{FollowUp, acquire};
 use super::context::Context;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::hold::UnconfirmedRelease;
@@ -266,7 +266,9 @@ struct Tasks {
     /// Calls have their own set, because a shutdown waits only for acquisitions. So a status page that reads all the
     /// time delays no shutdown.
     calls: JoinSet<()>,
-    acquisitions: JoinSet<Option<UnconfirmedRelease>>,
+    acquisitions: JoinSet<Option<FollowUp>>,
+    /// Leases that are renewed for a blocking thread. A shutdown does not wait for them either.
+    overtimes: JoinSet<()>,
 }
 
 impl Tasks {
@@ -305,7 +307,8 @@ impl Tasks {
                         self.shutdowns.push(caller);
                         // Releases that an earlier shutdown could not confirm are tried again.
                         for unconfirmed in self.unconfirmed.drain(..) {
-                            self.acquisitions.spawn(unconfirmed.release_again());
+                            let release = unconfirmed.release_again();
+                            self.acquisitions.spawn(release.map(|unconfirmed| unconfirmed.map(FollowUp::ReleaseAgain)));
                         }
                     }
                     #[cfg(feature = "test-util")]
@@ -314,15 +317,26 @@ impl Tasks {
                 },
                 // A task that panicked has already ended its own lease; the others continue.
                 Some(done) = self.calls.join_next(), if !self.calls.is_empty() => drop(result_of(done)),
-                Some(done) = self.acquisitions.join_next(), if !self.acquisitions.is_empty() => {
-                    self.unconfirmed.extend(result_of(done).flatten());
-                }
+                Some(done) = self.overtimes.join_next(), if !self.overtimes.is_empty() => drop(result_of(done)),
+                Some(done) = self.acquisitions.join_next(), if !self.acquisitions.is_empty() => self.follow_up(done),
             }
         }
 
         // The last handle was dropped, so every lease is being released.
         while let Some(done) = self.acquisitions.join_next().await {
+            self.follow_up(done);
+        }
+        while let Some(done) = self.overtimes.join_next().await {
             result_of(done);
+        }
+    }
+
+    /// Takes over what the task of an acquisition has left to do.
+    fn follow_up(&mut self, done: Result<Option<FollowUp>, JoinError>) {
+        match result_of(done).flatten() {
+            Some(FollowUp::ReleaseAgain(release)) => self.unconfirmed.push(release),
+            Some(FollowUp::Overtime(overtime)) => drop(self.overtimes.spawn(overtime.run())),
+            None => {}
         }
     }
 
@@ -331,7 +345,7 @@ impl Tasks {
             result_of(done);
         }
         while let Some(done) = self.acquisitions.try_join_next() {
-            self.unconfirmed.extend(result_of(done).flatten());
+            self.follow_up(done);
         }
     }
 }
@@ -369,11 +383,11 @@ async fn acquire_and_report(
     context: Arc<Context>,
     request: Box<AcquireRequest>,
     reply: oneshot::Sender<AcquireResult>,
-) -> Option<UnconfirmedRelease> {
+) -> Option<FollowUp> {
     let mut guard = ReportFailure { observer: Arc::clone(&request.observer), is_finished: false };
-    let unconfirmed = acquire(context, request, reply).await;
+    let follow_up = acquire(context, request, reply).await;
     guard.is_finished = true;
-    unconfirmed
+    follow_up
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::watchdog::Watchdog;
 use crate::error::Error;
 use crate::protocol::{
     CampaignPolicy, CandidateNames, Choice, ClaimBackoff, Creation, FencingTokenSource, Goal, LockGoal, Moment,
-    OnDrainTimeout, PollRequest, Rank, Reentry, Takeover, TermPolicy, WaitPolicy,
+    OVERTIME, OnDrainTimeout, PollRequest, Rank, Reentry, Takeover, TermPolicy, WaitPolicy,
 };
 use crate::store::{DataChange, Key};
 use crate::wake::CompletionGuard;
@@ -67,6 +67,8 @@ pub(crate) struct AcquireRequest {
 #[derive(Clone)]
 pub(crate) struct WorkLimits {
     pub(crate) drain: Duration,
+    /// How long after the drain the lease is renewed for a blocking thread.
+    pub(crate) overtime: Duration,
     pub(crate) max_term: Option<Duration>,
     /// The watchdog of the work, and its timeout.
     pub(crate) watchdog: Option<(Arc<Watchdog>, Duration)>,
@@ -263,6 +265,7 @@ impl AcquireRequest {
             // The guard time is added so that the lease is still released if its work is dropped at the drain timeout.
             drain: limits.map_or(DRAIN, |limits| limits.drain).saturating_add(settings.timing.guard()),
             on_drain_timeout: election.map_or(OnDrainTimeout::LetExpire, |election| election.on_drain_timeout),
+            overtime: limits.map_or(OVERTIME, |limits| limits.overtime),
             end_at_first_miss: election.is_some_and(|election| election.first_miss_ends),
             max_term: limits.and_then(|limits| limits.max_term),
             watchdog_timeout: limits.and_then(|limits| limits.watchdog.as_ref()).map(|(_, timeout)| *timeout),

@@ -1,10 +1,12 @@
 //! The tokio runtime of the caller.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinError;
 
+use super::state::{BlockingThread, LeaseState};
 use crate::error::{Error, ErrorKind};
 
 /// The current runtime, or an error with this message where there is none.
@@ -17,6 +19,7 @@ pub(crate) fn current_runtime(message: &str) -> Result<Handle, Error> {
 /// `handle` is a lock, a leadership or a shard, and `ensure` its method of that name. The thread keeps a handle even if
 /// `work` drops its copy, so that the release waits for the thread (R7).
 pub(crate) async fn guard_blocking<H, T>(
+    lease: &Arc<LeaseState>,
     handle: H,
     ensure: fn(&H, Duration) -> Result<(), Error>,
     cancelled: impl Future<Output = ()>,
@@ -29,8 +32,13 @@ where
     ensure(&handle, Duration::ZERO)?;
     let runtime = current_runtime("blocking work runs on a tokio runtime's threads: call it inside of one")?;
 
-    let kept = handle.clone();
+    let lease = Arc::clone(lease);
+    let sent = handle.clone();
     let thread = runtime.spawn_blocking(move || {
+        // The order of these two matters: the handle is dropped first, as `LeaseState::work` expects.
+        let _thread = BlockingThread::new(lease);
+        let kept = sent;
+
         // R9: the lease is checked again, because the work may have waited a long time for this thread.
         ensure(&kept, Duration::ZERO)?;
         Ok(work(kept.clone()))

@@ -189,8 +189,11 @@ impl Lock {
     /// Runs blocking work on tokio's blocking thread pool, and returns when the work or the lock ends.
     ///
     /// A blocked thread can't be dropped, so the work keeps running after the lock ends. It must call
-    /// [`ensure`](Self::ensure) before each side effect, and return on an error. The release waits up to 5 seconds for
-    /// the work. If the work is still running then, the lock expires instead of being released.
+    /// [`ensure`](Self::ensure) before each side effect, and return on an error.
+    ///
+    /// A release waits up to 5 seconds for the work, and then returns [`ReleaseOutcome::Expired`]. The lock is invalid
+    /// from then on. But unless it is lost, its lease is renewed in the background while the thread runs, for up to 60 s
+    /// more, so that nobody else gets the lock meanwhile.
     ///
     /// # Errors
     ///
@@ -211,7 +214,14 @@ impl Lock {
     {
         let lock = Self::new(Arc::new(self.lease.lend()), &self.keeper);
         let lent = Arc::new(LentLock { lock, _work_guard: WorkGuard::new(self.state()) });
-        guard_blocking(lent, |lent, time| lent.lock.ensure(time), self.cancelled(), |lent| work(&lent.lock)).await
+        guard_blocking(
+            self.state(),
+            lent,
+            |lent, time| lent.lock.ensure(time),
+            self.cancelled(),
+            |lent| work(&lent.lock),
+        )
+        .await
     }
 
     /// The error for a call that needs the lock, after the lock has begun to end.

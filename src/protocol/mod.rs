@@ -115,6 +115,6 @@ pub(crate) use restart::CrashFileMark;
 pub(crate) use retry::{Backoff, Jitter, Retry};
 pub(crate) use seal::{SealOutcome, SealStep, Sealing};
 pub(crate) use table_time::{ClockReading, TableTime};
-pub(crate) use term::{OnDrainTimeout, Term, TermPolicy, TermStep, Work};
+pub(crate) use term::{OVERTIME, OnDrainTimeout, Term, TermPolicy, TermStep, Work};
 pub(crate) use truncated::Truncated;
 pub(crate) use types::*;

@@ -23,6 +23,10 @@ const MAX_DATA_PERIOD: Duration = Duration::from_secs(4);
 /// the whole process, in which the work had no chance to feed its watchdog.
 const CONFIRM_UNRESPONSIVE: Duration = Duration::from_secs(1);
 
+/// R7: the longest *overtime*, which is the time after a drain in which a lease is renewed for a blocking thread. A
+/// thread that hangs delays the failover by this time.
+pub(crate) const OVERTIME: Duration = Duration::from_secs(60);
+
 /// What happens when work is still running at the end of its drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum OnDrainTimeout {
@@ -42,6 +46,8 @@ pub(crate) struct TermPolicy {
     /// How long the release waits for work after a voluntary end: the drain timeout plus the guard time.
     pub(crate) drain: Duration,
     pub(crate) on_drain_timeout: OnDrainTimeout,
+    /// How long after the drain the lease is renewed for a blocking thread.
+    pub(crate) overtime: Duration,
     /// Whether one missed heartbeat ends the term.
     pub(crate) end_at_first_miss: bool,
     pub(crate) max_term: Option<Duration>,
@@ -54,6 +60,8 @@ pub(crate) struct TermPolicy {
 pub(crate) struct Work {
     /// Whether a leadership, a view of it or a guard exists.
     pub(crate) in_progress: bool,
+    /// Whether a thread of `guard_blocking` runs. Unlike a stored view, that proves that work goes on.
+    pub(crate) has_blocking_thread: bool,
     /// Whether user code still has a handle of the lock, and so may act before it notices the end of the lease. A
     /// leadership counts as `in_progress` instead.
     pub(crate) handle_exists: bool,
@@ -68,8 +76,14 @@ pub(crate) struct Work {
 impl Work {
     /// No work, no handle and no watchdog.
     #[allow(dead_code, reason = "the simulator starts from it")]
-    pub(crate) const NONE: Self =
-        Self { in_progress: false, handle_exists: false, ensured_until: None, ran_short: false, watchdog_fed: None };
+    pub(crate) const NONE: Self = Self {
+        in_progress: false,
+        has_blocking_thread: false,
+        handle_exists: false,
+        ensured_until: None,
+        ran_short: false,
+        watchdog_fed: None,
+    };
 
     /// The reason to report for an end that was `requested`. If the work resigns because it was told that heartbeats
     /// are missing, the real cause is the deadline.
@@ -86,6 +100,9 @@ pub(crate) enum TermStep {
     /// Make the lease invalid for good, because the work has ended or has used up its time (R8). From now on the holder
     /// sends nothing but its release.
     EndValidity,
+    /// Make the lease invalid for good, and report it as not released, because the work has used up its time. But keep
+    /// driving the term and its holder, which renews the lease for a blocking thread (R7).
+    BeginOvertime,
     /// Make the lease invalid, and log that the process is about to be aborted.
     LogAbort,
     Abort,
@@ -125,6 +142,10 @@ enum DrainLimit {
     Unset,
     /// A voluntary end has begun, and the work may drain until this moment.
     Timeout(Moment),
+    /// Like `Timeout`, but a blocking thread that still runs at this moment gets overtime.
+    TimeoutBeforeOvertime(Moment),
+    /// The drain has timed out. The lease is invalid, but is renewed for a blocking thread until this moment.
+    Overtime(Moment),
     /// The drain has timed out, and the process is aborted at this moment.
     Abort(Moment),
 }
@@ -173,6 +194,11 @@ impl Term {
     /// Whether an end was requested or has begun.
     pub(crate) fn is_ending(&self) -> bool {
         self.requested_end.is_some() || self.drain_limit != DrainLimit::Unset || self.has_reported_loss
+    }
+
+    /// Whether a step has returned [`TermStep::BeginOvertime`].
+    pub(crate) fn has_begun_overtime(&self) -> bool {
+        matches!(self.drain_limit, DrainLimit::Overtime(_))
     }
 
     /// Whether the work must stop and has not ended yet.
@@ -305,9 +331,21 @@ impl Term {
     /// R7: begins a voluntary end. The cancellation token fires now, and renewals continue while the work drains.
     fn resign(&mut self, reason: EndReason, holder: &mut Holder, now: Moment) -> TermStep {
         self.requested_end = None;
-        self.drain_limit = DrainLimit::Timeout(now.after(self.policy.drain));
+        let timeout = now.after(self.policy.drain);
+        self.drain_limit = if self.allows_overtime(reason) {
+            DrainLimit::TimeoutBeforeOvertime(timeout)
+        } else {
+            DrainLimit::Timeout(timeout)
+        };
+
         holder.resign();
         TermStep::Cancel(reason)
+    }
+
+    /// A loss gets no overtime. Nor does work whose user has chosen a fast failover, by a watchdog or by an abort.
+    fn allows_overtime(&self, reason: EndReason) -> bool {
+        let may_abort = self.policy.on_drain_timeout == OnDrainTimeout::Abort;
+        !reason.is_forced() && reason != EndReason::Unresponsive && !may_abort
     }
 
     /// Tells the work to stop, because the lease is lost.
@@ -344,8 +382,22 @@ impl Term {
             holder.work_ended(now);
             return TermStep::EndValidity;
         }
+        // What outlasts the thread may be a view that is only stored, so the lease is not renewed for it.
+        if self.has_begun_overtime() && !work.has_blocking_thread {
+            holder.abandon();
+            return TermStep::EndValidity;
+        }
         if self.drain_ends(holder).is_none_or(|until| now < until) {
             return TermStep::Wait;
+        }
+
+        // R7: a rival would work beside the thread if the lease expired now.
+        if let DrainLimit::TimeoutBeforeOvertime(timeout) = self.drain_limit
+            && holder.phase() == Phase::Draining
+            && work.has_blocking_thread
+        {
+            self.drain_limit = DrainLimit::Overtime(timeout.after(self.policy.overtime));
+            return TermStep::BeginOvertime;
         }
 
         match self.policy.on_drain_timeout {
@@ -373,7 +425,9 @@ impl Term {
 
         match self.drain_limit {
             DrainLimit::Unset => hard_deadline,
-            DrainLimit::Timeout(timeout) => earliest(Some(timeout), hard_deadline),
+            DrainLimit::Timeout(until) | DrainLimit::TimeoutBeforeOvertime(until) | DrainLimit::Overtime(until) => {
+                earliest(Some(until), hard_deadline)
+            }
             DrainLimit::Abort(at) => Some(at),
         }
     }

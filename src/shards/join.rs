@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -22,6 +23,8 @@ use crate::telemetry::{ShardEvent, command_that_adds};
 const QUICK_ATTEMPTS: u32 = 30;
 /// How many members of a full group a joining process checks for being dead, before it checks all of them.
 const SAMPLED_SLOTS: usize = 2;
+/// A slot gets less overtime than a leader, because a leaving member drains its shards before its slot begins to drain.
+const SLOT_OVERTIME: Duration = Duration::from_secs(50);
 
 /// Retries until this process has a slot. The first join fails on errors that need an operator, such as denied access.
 /// A process that rejoins keeps retrying after those too.
@@ -160,6 +163,7 @@ async fn acquire(
     let acquire = acquire.data(MemberMetadata::encode(&settings.name, &[], false, &settings.advertised));
     let acquire = acquire.for_work(WorkLimits {
         drain: settings.timing.drain,
+        overtime: SLOT_OVERTIME,
         max_term: None,
         watchdog: Some((Arc::clone(watchdog), settings.watchdog_timeout)),
         release_files: settings.release_files.clone(),

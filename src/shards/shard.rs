@@ -1,6 +1,6 @@
 //! [`Shard`], the handle by which work knows whether this process still owns its shard.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(super) enum RunEvent {
     Saved { is_new: bool },
     /// The work has returned. Carries the error message if it failed.
     Returned(Option<String>),
+    /// The work was aborted beside a blocking thread, or its last such thread has ended after it was told to stop.
+    ThreadsChanged,
     /// The last handle was dropped.
     Ended,
 }
@@ -54,9 +56,15 @@ pub(super) struct ShardRun {
     progress_at: AtomicU64,
     has_saved_same_value: AtomicBool,
     has_saved_new_value: AtomicBool,
+    /// How many [`ShardThread`]s exist.
+    blocking_threads: AtomicU32,
 }
 
 impl ShardRun {
+    pub(super) fn has_blocking_thread(&self) -> bool {
+        self.blocking_threads.load(Ordering::SeqCst) > 0
+    }
+
     pub(super) fn time_without_progress(&self, now: Moment) -> Duration {
         now.since(Moment::from_nanos(self.progress_at.load(Ordering::Relaxed)))
     }
@@ -99,6 +107,26 @@ impl Drop for ShardInner {
     }
 }
 
+/// A running thread of [`Shard::guard_blocking`], for which the shard waits before it moves or restarts (G10).
+struct ShardThread(Arc<ShardInner>);
+
+impl ShardThread {
+    fn new(shard: &Shard) -> Self {
+        shard.0.run.blocking_threads.fetch_add(1, Ordering::SeqCst);
+        Self(Arc::clone(&shard.0))
+    }
+}
+
+impl Drop for ShardThread {
+    fn drop(&mut self) {
+        let run = &self.0.run;
+        let was_last = run.blocking_threads.fetch_sub(1, Ordering::SeqCst) == 1;
+        if was_last && run.stopped.get().is_some() {
+            self.0.send(RunEvent::ThreadsChanged);
+        }
+    }
+}
+
 /// One shard that this process owns. Clone it for sub-tasks.
 ///
 /// # Guarantee
@@ -108,7 +136,7 @@ impl Drop for ShardInner {
 ///
 /// A shard moves only when its work has returned, and all its clones and every [`Checkpoint`](super::Checkpoint) are
 /// dropped. A handle that outlasts the [drain timeout](super::ShardsBuilder::drain_timeout) becomes invalid, and the
-/// shard then moves one lease later.
+/// shard then moves one lease later. For a thread of [`guard_blocking`](Self::guard_blocking) it waits longer.
 #[derive(Clone)]
 pub struct Shard(pub(super) Arc<ShardInner>);
 
@@ -129,6 +157,7 @@ impl Shard {
             progress_at,
             has_saved_same_value: AtomicBool::new(false),
             has_saved_new_value: AtomicBool::new(false),
+            blocking_threads: AtomicU32::new(0),
         });
         let membership = Arc::clone(membership);
         Self(Arc::new(ShardInner { run, membership, checkpoint_mutex: Mutex::new(()), _work_guard: work_guard }))
@@ -231,7 +260,8 @@ impl Shard {
         guarded.await.ok_or_else(|| self.not_held())
     }
 
-    /// See [`Leadership::guard_blocking`](crate::Leadership::guard_blocking).
+    /// See [`Leadership::guard_blocking`](crate::Leadership::guard_blocking). Unless the member loses its
+    /// lease, the shard neither moves nor restarts while the thread runs, for up to about a minute after the drain.
     ///
     /// # Errors
     ///
@@ -249,7 +279,11 @@ impl Shard {
         F: FnOnce(Self) -> T + Send + 'static,
         T: Send + 'static,
     {
-        guard_blocking(self.clone(), Self::ensure, self.cancelled(), work).await
+        let counted_work = move |shard: Self| {
+            let _thread = ShardThread::new(&shard);
+            work(shard)
+        };
+        guard_blocking(&self.0.membership.lease, self.clone(), Self::ensure, self.cancelled(), counted_work).await
     }
 }
 

@@ -17,7 +17,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("clock", &["protocol"]),
     ("embedded", &["clock", "error"]),
     ("store", &["clock", "error", "panics", "protocol", "timing"]),
-    ("fence", &["error", "store"]),
+    ("fence", &["clock", "error", "store"]),
     ("work", &["error", "panics", "store"]),
     ("telemetry", &["clock", "error", "panics", "protocol", "store", "wake"]),
     ("lease", &["clock", "error", "panics", "protocol", "store", "telemetry", "timing", "wake"]),

@@ -49,6 +49,8 @@ pub(crate) struct Faults {
     /// A leader resigns without notice, or a candidate takes its claim back. If the bounds allow this, leases that
     /// have expired under running work are also released late.
     pub(crate) resigns: u8,
+    /// A leader resigns while its work runs on a blocking thread.
+    pub(crate) threads: u8,
     /// A held lease is set back to its usual length.
     pub(crate) shortenings: u8,
     /// A valid leader sends an effect with its fencing token to a resource, where it arrives at any later time.
@@ -188,7 +190,7 @@ impl fmt::Display for Bounds {
             self.nodes, self.lease, self.drift, self.assumed_drift, self.horizon, self.claims
         )?;
 
-        let Faults { losses, duplicates, stale_reads, crashes, resigns, shortenings, effects, instructions } =
+        let Faults { losses, duplicates, stale_reads, crashes, resigns, threads, shortenings, effects, instructions } =
             self.faults;
         let faults = [
             (losses, "lost"),
@@ -196,6 +198,7 @@ impl fmt::Display for Bounds {
             (stale_reads, "read from the past"),
             (crashes, "crashed"),
             (resigns, "resigned"),
+            (threads, "resigned beside a blocking thread"),
             (shortenings, "shortened"),
             (effects, "effects"),
             (instructions, "instructions"),

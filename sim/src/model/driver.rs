@@ -366,6 +366,7 @@ impl Transition<'_> {
             notice: Duration::ZERO,
             drain: self.model.drain_timeout(),
             on_drain_timeout: OnDrainTimeout::LetExpire,
+            overtime: self.model.overtime(),
             end_at_first_miss: false,
             max_term: None,
             watchdog_timeout: None,
@@ -381,7 +382,9 @@ impl Transition<'_> {
             is_over: false,
             end_reason: None,
             is_working: true,
+            is_blocking: false,
             drain_until: None,
+            overtime_ends: None,
         });
         self.note(Event::HandedOut);
 
@@ -395,6 +398,7 @@ impl Transition<'_> {
     fn step_term(&mut self, index: usize) {
         let now = self.local_time(index);
         let drain_timeout = self.model.drain_timeout();
+        let overtime = self.model.overtime();
         let Some(leasing) = self.node(index).leasing_mut() else { return };
         leasing.holder.expire(now);
 
@@ -404,11 +408,12 @@ impl Transition<'_> {
 
             // R8: once user code could see the lease as invalid, the holder must not publish a deadline again.
             let was_invalid = held.is_over || held.valid_until.is_none_or(|until| now >= until);
-            if was_invalid && holder.held_until().is_some() {
+            let is_in_overtime = held.is_over && held.overtime_ends.is_some();
+            if was_invalid && !is_in_overtime && holder.held_until().is_some() {
                 self.fail(Violation::LeaseRevived);
                 return;
             }
-            held.valid_until = holder.held_until();
+            held.valid_until = if held.is_over { None } else { holder.held_until() };
 
             match step {
                 TermStep::Cancel(reason) => {
@@ -416,17 +421,31 @@ impl Transition<'_> {
                     if reason.is_forced() {
                         held.is_over = true;
                         held.drain_until = Some(holder.hard_deadline().unwrap_or(now));
+                        held.overtime_ends = None;
                     } else {
-                        held.drain_until = Some(now.after(drain_timeout));
+                        let drain_until = now.after(drain_timeout);
+                        held.drain_until = Some(drain_until);
+                        held.overtime_ends = held.is_blocking.then(|| drain_until.after(overtime));
                     }
                     self.check_end_reason(index, reason, was_invalid);
                 }
                 TermStep::EndValidity => {
                     held.is_over = true;
+                    let overtime_ends = held.overtime_ends.take();
+                    if held.is_working && overtime_ends.is_some_and(|ends| now < ends) {
+                        self.fail(Violation::ThreadAbandoned);
+                        return;
+                    }
                     // Work that outlasts its drain is outside the guarantees, so the checks count it as ended.
                     if holder.phase() == Phase::Ended(ReleaseOutcome::Expired) {
                         held.is_working = false;
                     }
+                }
+                TermStep::BeginOvertime => {
+                    held.is_over = true;
+                    held.valid_until = None;
+                    held.drain_until = held.overtime_ends;
+                    self.note(Event::OvertimeBegun);
                 }
                 TermStep::Wait | TermStep::LogAbort | TermStep::Abort => {
                     let is_overdue = held.drain_until.is_some_and(|until| now >= until);

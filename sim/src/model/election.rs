@@ -64,6 +64,8 @@ pub(super) enum Action {
     Crash(usize),
     /// User code gives up its lease, or withdraws its claim.
     Resign(usize),
+    /// User code gives up its lease while its work runs on a blocking thread.
+    ResignBesideThread(usize),
     /// Work ends after its cancellation token has fired.
     WorkEnds(usize),
     /// The work under a lock ends, and the node's next caller claims the lock without waiting for a release.
@@ -160,6 +162,11 @@ impl Election {
         self.timing.lease() / 2
     }
 
+    /// How long after the drain a lease is renewed for a blocking thread.
+    pub(super) fn overtime(&self) -> Duration {
+        self.timing.lease() / 2
+    }
+
     pub(super) fn allows_another_claim(&self, state: &State) -> bool {
         state.claims < self.bounds.claims
     }
@@ -243,6 +250,9 @@ impl Election {
         let Some(held) = &leasing.held else { return };
         if phase == Phase::Holding && faults_left.resigns > 0 {
             actions.push(Action::Resign(index));
+        }
+        if phase == Phase::Holding && faults_left.threads > 0 {
+            actions.push(Action::ResignBesideThread(index));
         }
         if phase == Phase::Holding && faults_left.shortenings > 0 {
             actions.push(Action::Shorten(index));
@@ -502,6 +512,13 @@ impl<'a> Transition<'a> {
             }
             Action::Resign(index) => {
                 self.state.faults_left.resigns -= 1;
+                self.resign(index);
+            }
+            Action::ResignBesideThread(index) => {
+                self.state.faults_left.threads -= 1;
+                if let Some(held) = self.node(index).held_mut() {
+                    held.is_blocking = true;
+                }
                 self.resign(index);
             }
             Action::WorkEnds(index) => self.end_work(index),

@@ -25,7 +25,7 @@ impl Detection {
 }
 
 /// Each mutant, with the bounds within which it is checked.
-pub(super) fn bounds_by_mutant() -> [(Mutant, Bounds); 22] {
+pub(super) fn bounds_by_mutant() -> [(Mutant, Bounds); 24] {
     let none = Faults::default();
     let base = Bounds { nodes: 2, claims: 2, faults: none, ..Bounds::default() };
     let long = Bounds { start: Start::HeldLong, ..base };
@@ -46,6 +46,8 @@ pub(super) fn bounds_by_mutant() -> [(Mutant, Bounds); 22] {
         (Mutant::ThirdPartyTokenForgotten, base),
         (Mutant::ReleaseBeforeWorkEnds, with(Faults { resigns: 1, ..none })),
         (Mutant::DrainWithoutBound, with(Faults { resigns: 1, ..none })),
+        (Mutant::BlockingThreadIgnored, with(Faults { threads: 1, ..none })),
+        (Mutant::ValidInOvertime, with(Faults { threads: 1, ..none })),
         (Mutant::AbsentIsReleased, Bounds::withdrawals()),
         (Mutant::ReviveAfterDeadline, Bounds { validity: Validity::Usual, ..base }),
         (Mutant::ExpiredLeaseResigns, with(Faults { resigns: 1, ..none })),

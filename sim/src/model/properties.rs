@@ -15,6 +15,7 @@ const PAUSE: &str = "I11: no paused record is claimed";
 const OWN_WRITES: &str = "R3: no write is refused because of the writes before it of the same term";
 const OWN_RECORD: &str = "R4: no node gives up on a record of its own";
 const DRAIN: &str = "R7: work does not drain past its bound";
+const BLOCKING_THREAD: &str = "R7: after a voluntary end, the lease is renewed for a blocking thread";
 const LEFTOVER_CLAIM: &str = "R7: no claim can be applied after its refusal or its confirmed release";
 const REVIVAL: &str = "R8: a lease that is over is never revived";
 const HIDDEN_EXPIRY: &str = "R8: a lease that is given up after its deadline ends as a loss";
@@ -42,6 +43,7 @@ fn invariants<M: Model<State = State>>(has_at_most_one_valid_holder: fn(&M, &Sta
         always(OWN_WRITES, |_, state| state.violation != Some(Violation::RefusedByOwnWrite)),
         always(OWN_RECORD, |_, state| state.violation != Some(Violation::GaveUpOwnRecord)),
         always(DRAIN, |_, state| state.violation != Some(Violation::DrainOverdue)),
+        always(BLOCKING_THREAD, |_, state| state.violation != Some(Violation::ThreadAbandoned)),
         always(LEFTOVER_CLAIM, |_, state| state.violation != Some(Violation::ClaimLeftBehind)),
         always(REVIVAL, |_, state| state.violation != Some(Violation::LeaseRevived)),
         always(HIDDEN_EXPIRY, |_, state| state.violation != Some(Violation::ExpiryHidden)),
@@ -66,6 +68,7 @@ fn reachable_cases<M: Model<State = State>>() -> Vec<Property<M>> {
         sometimes("the record resolves writes without an answer", |_, state| state.shows(Event::OwnVersionSeen)),
         sometimes("a holder steps down for an operator", |_, state| state.shows(Event::SteppedDown)),
         sometimes("a try ends without the lock", |_, state| state.shows(Event::TryFailed)),
+        sometimes("a lease gets overtime", |_, state| state.shows(Event::OvertimeBegun)),
         sometimes("a lock is passed on", |_, state| state.shows(Event::PassedOn)),
         sometimes("a paused record is resumed", |_, state| state.shows(Event::Resumed)),
         sometimes("an effect of an earlier leader is fenced off", |_, state| state.shows(Event::FencedOff)),

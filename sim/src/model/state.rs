@@ -53,6 +53,7 @@ pub(super) enum Violation {
     RefusedByOwnWrite,
     GaveUpOwnRecord,
     DrainOverdue,
+    ThreadAbandoned,
     ClaimLeftBehind,
     LeaseRevived,
     ExpiryHidden,
@@ -80,6 +81,7 @@ pub(super) enum Event {
     Resumed = 1024,
     TryFailed = 2048,
     PassedOn = 4096,
+    OvertimeBegun = 8192,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -128,13 +130,17 @@ pub(super) struct Held {
     /// The first reason for which the cancellation token has fired.
     pub(super) end_reason: Option<EndReason>,
     pub(super) is_working: bool,
+    /// Whether the work runs on a blocking thread.
+    pub(super) is_blocking: bool,
     /// When the drain must end (R7). The model calculates this moment itself, so that it can check the term.
     pub(super) drain_until: Option<Moment>,
+    /// Until when R7 requires renewals for a blocking thread, as long as that thread runs.
+    pub(super) overtime_ends: Option<Moment>,
 }
 
 impl Held {
     pub(super) fn work(&self) -> Work {
-        Work { in_progress: self.is_working, ..Work::NONE }
+        Work { in_progress: self.is_working, has_blocking_thread: self.is_working && self.is_blocking, ..Work::NONE }
     }
 }
 

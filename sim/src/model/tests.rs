@@ -53,6 +53,8 @@ holds! {
         sees "the record resolves writes without an answer";
     invariants_hold_after_resignation: Bounds { faults: Faults { resigns: 1, ..Faults::default() }, ..pair() },
         sees "a released record is claimed";
+    invariants_hold_beside_a_blocking_thread: Bounds { faults: Faults { threads: 1, ..Faults::default() }, ..pair() },
+        sees "a lease gets overtime" | "a released record is claimed" | "an expired lease is taken over";
     invariants_hold_after_leader_crash: Bounds {
             horizon: LATER,
             faults: Faults { crashes: 1, ..Faults::default() },
@@ -148,6 +150,8 @@ fn model_checker_detects_broken_rules() {
         ("StrictCondition", "R3"),
         ("FailedConditionIsLoss", "R4"),
         ("DrainWithoutBound", "R7"),
+        ("BlockingThreadIgnored", "R7"),
+        ("ValidInOvertime", "R7"),
         ("AbsentIsReleased", "R7"),
         ("ReviveAfterDeadline", "R8"),
         ("ExpiredLeaseResigns", "R8"),

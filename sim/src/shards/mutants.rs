@@ -13,7 +13,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 1_000;
 
 /// Each mutant, with the rule that it breaks.
-const MUTANTS: [(Mutant, &str); 11] = [
+const MUTANTS: [(Mutant, &str); 12] = [
     (Mutant::UnconditionalMapWrite, "G1: a write replaces whatever map it finds"),
     (Mutant::AcceptsOlderMap, "G1: a member acts on an older map"),
     (Mutant::InheritsSlotEntry, "G2: a member takes any entry in its slot for its own"),
@@ -25,6 +25,7 @@ const MUTANTS: [(Mutant, &str); 11] = [
     (Mutant::LeavesBeforeDrain, "G6: a member removes its entry while work drains"),
     (Mutant::RemovesOwnedName, "G7: a name is forgotten while it has an owner"),
     (Mutant::StuckShardMovesAtOnce, "G10: a shard moves as soon as a surviving handle is invalid"),
+    (Mutant::ShardMovesBesideThread, "G10: a shard moves while its blocking thread runs"),
 ];
 
 /// Returns a table of the invariants that catch each mutant, and whether each mutant was caught.
@@ -56,8 +57,8 @@ fn catch_by_simulator() -> Option<String> {
 
 /// Names the invariant that the model violates with `mutant`.
 fn catch_by_model(mutant: Mutant) -> Option<String> {
-    // This mutant only shortens a wait, and the model has no time.
-    if mutant == Mutant::StuckShardMovesAtOnce {
+    // These mutants only shorten a wait, and the model has no time.
+    if matches!(mutant, Mutant::StuckShardMovesAtOnce | Mutant::ShardMovesBesideThread) {
         return None;
     }
 

@@ -18,7 +18,7 @@ use fastrand::Rng;
 
 use self::shard_stats::ShardStats;
 use super::lasting::Scenario;
-use crate::protocol::{EndReason, Moment};
+use crate::protocol::{EndReason, Moment, OVERTIME};
 use crate::shard_plan::{
     Action, ExitReason, GroupMap, Member, MemberTiming, RejoinHistory, Response, SLOTS, ShardId, ShardSet, Slot,
     SlotTerm,
@@ -84,6 +84,8 @@ enum WorkEvent {
         has_failed: bool,
     },
     SavesCheckpoint,
+    /// A blocking thread of the work goes on after the member has dropped the work.
+    Blocks,
     /// The work and all its handles have ended, after the member has stopped or dropped the work.
     Ends,
     KillsProcess,
@@ -132,6 +134,8 @@ struct Run {
     is_cancelled: bool,
     /// Whether a handle survives when the work is dropped (G10).
     leaks_handle: bool,
+    /// Whether that handle belongs to a blocking thread, which the member has been told of (G10).
+    is_blocking: bool,
     /// From when the shard may start again: the work has ended, or has been invalid for as long as the rules promise.
     over_at: u64,
 }
@@ -467,6 +471,11 @@ impl World {
                         term.member.on_returned(shard, has_failed, now);
                     }
                     WorkEvent::SavesCheckpoint => term.member.on_saved(&shard, true, now),
+                    WorkEvent::Blocks => {
+                        term.member.on_blocking(&shard, true, now);
+                        run.is_blocking = true;
+                        run.over_at = millis(now.after(OVERTIME)).min(term.hard_deadline);
+                    }
                     WorkEvent::Ends => {
                         term.member.on_ended(&shard, now);
                         run.over_at = self.now;
@@ -546,10 +555,14 @@ impl World {
                 self.send_within(max_drain, node, Input::Work { shard, start, event: WorkEvent::Ends });
             }
             Action::Drop(shard) => {
-                if let Some(run) = self.runs[shard_number(&shard)]
-                    && !run.leaks_handle
-                {
+                let Some(run) = self.runs[shard_number(&shard)] else { return Ok(()) };
+                // Every other surviving handle is a thread's. Like a failure, a thread delays the recovery.
+                let has_thread = run.number.is_multiple_of(2) && self.now < WORK_FAILURES_END;
+
+                if !run.leaks_handle {
                     self.send_within(0, node, Input::Work { shard, start: run.number, event: WorkEvent::Ends });
+                } else if has_thread {
+                    self.send_within(0, node, Input::Work { shard, start: run.number, event: WorkEvent::Blocks });
                 }
             }
         }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, Scenario};
+use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, OVERTIME, Scenario};
 use crate::protocol::MOST_PAUSE;
 use crate::timing::Timing;
 
@@ -130,7 +130,8 @@ impl Scenario {
 
         if self.stubborn > 0.0 {
             // An abort takes less than another guard time.
-            voluntary_end + guard_time + lease
+            let after_drain = if self.aborts { guard_time } else { OVERTIME };
+            voluntary_end + after_drain + lease
         } else {
             voluntary_end.max(lease)
         }

@@ -138,6 +138,8 @@ pub(crate) struct Held {
     pub(crate) is_handed_off: bool,
     /// Whether work runs, or the user of a lock may still act on it.
     pub(crate) is_working: bool,
+    /// Whether the work runs on a blocking thread.
+    pub(crate) is_blocking: bool,
     pub(crate) work_ends: Option<Moment>,
     /// The time that `ensure` has promised to the user of a lock, for a step that the user has begun.
     pub(crate) ensured_until: Option<Moment>,
@@ -145,6 +147,8 @@ pub(crate) struct Held {
     pub(crate) keeps_handle: bool,
     /// Until when work may drain. The simulator derives this from R7 itself, so that it can check the term against it.
     pub(crate) drain_until: Option<Moment>,
+    /// Until when R7 requires renewals for a blocking thread, as long as that thread runs.
+    pub(crate) overtime_ends: Option<Moment>,
     /// Whether the term has announced that it will abort the process.
     pub(crate) is_aborting: bool,
 }
@@ -160,10 +164,12 @@ impl Held {
             given_up_at: None,
             is_handed_off: false,
             is_working: true,
+            is_blocking: false,
             work_ends: None,
             ensured_until: None,
             keeps_handle: false,
             drain_until: None,
+            overtime_ends: None,
             is_aborting: false,
         }
     }
@@ -171,7 +177,8 @@ impl Held {
     /// What the keeper knows of the user's work.
     pub(crate) fn work(&self) -> Work {
         Work {
-            in_progress: self.is_working && !self.is_lock,
+            in_progress: self.is_working && (!self.is_lock || self.is_blocking),
+            has_blocking_thread: self.is_working && self.is_blocking,
             handle_exists: (self.is_working && self.is_lock) || self.keeps_handle,
             ensured_until: self.ensured_until,
             ..Work::NONE

@@ -19,6 +19,9 @@ pub(crate) const FAST_RESTART: Duration = Duration::from_secs(1);
 /// How long work may drain after a voluntary end.
 pub(crate) const DRAIN: Duration = Duration::from_secs(3);
 
+/// How long after the drain a lease is renewed for a blocking thread.
+pub(crate) const OVERTIME: Duration = Duration::from_secs(6);
+
 /// The largest factor by which a user extends a held lease.
 pub(crate) const EXTENSION: u32 = 2;
 

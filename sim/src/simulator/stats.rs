@@ -54,6 +54,7 @@ counts! {
     released_after_all: "locks released because the next caller's claim took too long or failed",
     release_unknown: "releases never confirmed",
     stubborn_work: "work that ignored its cancelled token",
+    overtimes: "leases renewed for a blocking thread",
     aborts: "processes aborted because their work did not stop",
     adopted: "refusals that showed a write of the same acquisition",
     duplicates_refused: "duplicates refused",

@@ -34,7 +34,7 @@ use rustc_hash::FxHashSet;
 use super::fence::{Fence, FenceEvent};
 use super::node::{Held, InFlight, LastTerm, Leasing, NEVER, Node, RETRY_BUDGET, Request, Timers};
 use super::queue::Queue;
-use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, Judged, Scenario};
+use super::scenario::{DRAIN, EXTENSION, FAST_RESTART, Fault, Judged, OVERTIME, Scenario};
 use super::stats::Stats;
 use super::store::{Acquisition, HISTORY, Store};
 use super::third_party::{ThirdParty, ThirdPartyRequest, ThirdPartyResponse};

@@ -1,6 +1,7 @@
 //! What locks and elections share: the lease, its heartbeats and its deadline, and the keeper thread.
 
 mod abandoned_claims;
+mod blocking_threads;
 mod cancel_safety;
 mod client_shutdown;
 mod clock_set_back;

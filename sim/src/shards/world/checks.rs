@@ -48,6 +48,7 @@ impl World {
             fencing_token,
             is_cancelled: false,
             leaks_handle: self.rng.u8(..4) == 0,
+            is_blocking: false,
             over_at: term.hard_deadline,
         };
         let previous = self.runs[shard_number(shard)].replace(run);

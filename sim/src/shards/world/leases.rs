@@ -148,9 +148,15 @@ impl World {
     }
 
     /// Releases the slot of a node. If the release is lost, the lease has to expire.
+    ///
+    /// The lease also expires beside a blocking thread. Its renewals until then are left to the simulator of elections.
     pub(super) fn release_slot(&mut self, node: usize) {
+        let owner = self.nodes[node].term.as_ref().map(|term| term.id);
+        let mut own_runs = self.runs.iter().flatten().filter(|run| Some(run.owner) == owner);
+        let has_thread = own_runs.any(|run| run.is_blocking && run.over_at > self.now);
+
         let is_lost = self.now < self.nodes[node].partitioned_until || self.draw_network_fault();
-        if is_lost {
+        if is_lost || has_thread {
             self.stop_heartbeats(node, NEVER);
         } else if let Some(term) = &self.nodes[node].term {
             self.set_lease_state(term.id, LeaseState::Released);

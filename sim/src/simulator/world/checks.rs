@@ -202,6 +202,21 @@ impl World {
         }
     }
 
+    /// R7: after a voluntary end, the lease is renewed for a blocking thread, but is not valid beyond the drain.
+    pub(super) fn check_overtime(&mut self, index: usize, now: Moment) {
+        let Some(leasing) = self.nodes[index].leasing() else { return };
+        let Some(held) = leasing.held.as_ref().filter(|held| held.is_working) else { return };
+        let Some(overtime_ends) = held.overtime_ends else { return };
+
+        let is_abandoned = now < overtime_ends && leasing.holder.phase() != Phase::Draining;
+        let is_valid_too_long = now >= overtime_ends.before(OVERTIME) && !held.is_over;
+        if is_abandoned {
+            self.fail(format!("R7: node {index} stops renewing while its blocking thread runs"));
+        } else if is_valid_too_long {
+            self.fail(format!("R7: the lease of node {index} is valid after its drain"));
+        }
+    }
+
     /// I6: from the liveness bound on there is a leader, and always the same one.
     fn check_liveness(&mut self) {
         let valid_node = self.nodes.iter().find(|node| node.is_valid(self.now));

@@ -24,7 +24,8 @@ impl World {
 
             let step = held.term.step(&mut leasing.holder, held.work(), now);
             let held_until = leasing.holder.held_until();
-            if held.is_over && !held.is_aborting && held_until.is_some() {
+            let may_be_renewed = held.is_aborting || held.overtime_ends.is_some();
+            if held.is_over && !may_be_renewed && held_until.is_some() {
                 self.fail(format!("R8: node {index} holds a lease again that was over"));
                 return;
             }
@@ -35,6 +36,10 @@ impl World {
                 TermStep::Wait => {}
                 TermStep::Cancel(reason) => self.cancel(index, reason, previous_deadline, now),
                 TermStep::EndValidity => held.end_validity(),
+                TermStep::BeginOvertime => {
+                    held.end_validity();
+                    self.stats.counts.overtimes += 1;
+                }
                 TermStep::LogAbort => {
                     held.end_validity();
                     held.is_aborting = true;
@@ -50,6 +55,7 @@ impl World {
             self.update_last_term(index, previous_deadline);
             if step == TermStep::Wait {
                 self.check_drain(index, now);
+                self.check_overtime(index, now);
                 return;
             }
         }
@@ -92,17 +98,22 @@ impl World {
             notice: if scenario.phase_locked { MOST_PAUSE.min(timing.heartbeat() * 2) } else { Duration::ZERO },
             drain: DRAIN + timing.guard(),
             on_drain_timeout: if scenario.aborts { OnDrainTimeout::Abort } else { OnDrainTimeout::LetExpire },
+            overtime: OVERTIME,
             end_at_first_miss: scenario.ends_at_first_miss,
             max_term: None,
             watchdog_timeout: None,
         }
     }
 
-    /// The cancellation token fires. The work ends at a random time within its bound, unless it is stubborn and never
-    /// ends. `deadline` is the end of the validity as the user saw it until now.
+    /// The cancellation token fires. The work ends at a random time within its bound, unless it is stubborn. Stubborn
+    /// work never ends, except on some blocking threads, which end in the overtime. `deadline` is the end of the validity
+    /// as the user saw it until now.
     fn cancel(&mut self, index: usize, reason: EndReason, deadline: Option<Moment>, now: Moment) {
         let used_share = self.rng.f64();
         let is_stubborn = self.happens(self.scenario.stubborn);
+        let is_blocking = is_stubborn && self.rng.bool();
+        let ends_in_overtime = is_blocking && self.rng.bool();
+        let may_abort = self.scenario.aborts;
         let guard_time = self.nodes[index].timing.guard();
         let Some(leasing) = self.nodes[index].leasing_mut() else { return };
         let Some(held) = &mut leasing.held else { return };
@@ -120,7 +131,21 @@ impl World {
         if !held.is_aborting {
             held.drain_until = Some(if reason.is_forced() { hard_deadline } else { now.after(DRAIN + guard_time) });
         }
-        let work_ends = if is_stubborn { Moment::NEVER } else { now.after(time_left.mul_f64(used_share)) };
+
+        held.is_blocking |= is_blocking;
+        held.overtime_ends = None;
+        if held.is_blocking && !reason.is_forced() && !may_abort {
+            held.overtime_ends = Some(now.after(DRAIN + guard_time + OVERTIME));
+            held.drain_until = held.overtime_ends;
+        }
+
+        let work_ends = if ends_in_overtime {
+            now.after(time_left + OVERTIME.mul_f64(used_share))
+        } else if is_stubborn {
+            Moment::NEVER
+        } else {
+            now.after(time_left.mul_f64(used_share))
+        };
         held.work_ends = Some(work_ends.min(held.ensured_until.unwrap_or(Moment::NEVER)));
 
         let counts = &mut self.stats.counts;

@@ -68,6 +68,7 @@ fn policy() -> TermPolicy {
         notice: Duration::ZERO,
         drain: ms(1_000),
         on_drain_timeout: OnDrainTimeout::LetExpire,
+        overtime: ms(1_000),
         end_at_first_miss: false,
         max_term: None,
         watchdog_timeout: None,

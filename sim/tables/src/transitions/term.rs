@@ -9,6 +9,7 @@
 //! - I5: the cancellation token fires before the release, and no release is sent while work runs.
 
 mod checks;
+mod overtime;
 mod timers;
 
 use super::script::{self, In, Scripted, holding};
@@ -16,6 +17,8 @@ use super::*;
 
 /// How long work may drain after a voluntary end.
 const DRAIN: u64 = 5_000;
+/// How long after the drain the lease is renewed for a blocking thread.
+const OVERTIME: u64 = 2_000;
 /// The hard deadline of a lease whose last acknowledged write was sent at 0.
 const HARD: u64 = 9_500;
 /// When a planned end begins if it was announced in the first 1,500 ms. By then followers have read the first
@@ -28,6 +31,7 @@ fn policy() -> TermPolicy {
         notice: ms(5_000),
         drain: ms(DRAIN),
         on_drain_timeout: OnDrainTimeout::LetExpire,
+        overtime: ms(OVERTIME),
         end_at_first_miss: false,
         max_term: None,
         watchdog_timeout: None,
@@ -43,6 +47,8 @@ enum Event {
     Leave(EndReason),
     /// The work has ended, and has dropped its leadership.
     WorkEnds,
+    /// The blocking thread has ended, but a view of the leadership still exists.
+    ThreadEnds,
     /// The user of a lock has dropped its handle.
     HandleDropped,
     /// The work feeds its watchdog. That does not wake the driver, so the term takes no step.
@@ -83,7 +89,11 @@ impl Driven {
         match event {
             Time => {}
             Leave(reason) => self.term.leave(*reason, &mut self.holder, now),
-            WorkEnds => self.work.in_progress = false,
+            WorkEnds => {
+                self.work.in_progress = false;
+                self.work.has_blocking_thread = false;
+            }
+            ThreadEnds => self.work.has_blocking_thread = false,
             HandleDropped => self.work.handle_exists = false,
             WatchdogFed => {
                 self.work.watchdog_fed = Some(now);
