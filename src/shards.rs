@@ -5,6 +5,7 @@
 mod admin;
 mod checkpoint;
 mod driver;
+mod failure_writer;
 mod group_store;
 mod join;
 mod liveness_check;
@@ -25,4 +26,4 @@ pub use map_encoding::{MAX_MAP_BYTES, MAX_MEMBERS, MAX_SHARDS};
 pub use plan::MemberState;
 pub use run::{Shards, ShardsBuilder};
 pub use shard::Shard;
-pub use status::{GroupStatus, LocalStatus, MemberStatus, ShardMap, ShardState, ShardStatus, shard_of};
+pub use status::{GroupStatus, LocalStatus, MemberStatus, ShardFailure, ShardMap, ShardState, ShardStatus, shard_of};

@@ -76,7 +76,7 @@ pub(crate) use format::recorded_end::RecordedEnd;
 pub(crate) use format::schema::Schema;
 pub(crate) use instruct::Instruct;
 #[cfg(feature = "shards")]
-pub(crate) use side_records::checkpoint::{CheckpointWrite, StoredCheckpoint};
+pub(crate) use side_records::checkpoint::{CheckpointWrite, StoredCheckpoint, StoredFailure};
 pub(crate) use side_records::fence_record::Seal;
 pub use side_records::history::PastTerm;
 #[cfg(any(feature = "schedule", feature = "shards"))]

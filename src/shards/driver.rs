@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
 
+use super::failure_writer::FailureWriter;
 use super::group_store::VersionedMap;
 use super::local_member::LocalMember;
 use super::member_metadata::MemberMetadata;
@@ -38,6 +39,7 @@ pub(super) struct Driver<'a> {
     member: Member,
     tasks: ShardTasks<'a>,
     slots: SlotWatcher<'a>,
+    failures: FailureWriter<'a>,
     request: Fuse<BoxFuture<'a, MapResult>>,
     /// The version of the map in the latest response.
     version: Option<Version>,
@@ -56,6 +58,7 @@ impl<'a> Driver<'a> {
             member,
             tasks: ShardTasks::new(local, work, lock.state()),
             slots: SlotWatcher::new(local),
+            failures: FailureWriter::new(local),
             request: Fuse::terminated(),
             version: None,
             is_closing: false,
@@ -80,6 +83,7 @@ impl<'a> Driver<'a> {
             let mut actions = Vec::new();
             let next = self.member.step(now, &mut actions);
             self.execute(actions);
+            self.failures.step(now);
 
             let wake_at = match next {
                 Ok(due) if self.has_lease_ended => due.min(now.after(RECHECK.min(lease.hard_limit_in()))),
@@ -92,6 +96,7 @@ impl<'a> Driver<'a> {
                 result = &mut self.request => Input::MapResult(result),
                 takeover = self.slots.takeover() => Input::Takeover(takeover),
                 () = self.tasks.changed() => Input::Other,
+                () = self.failures.written() => Input::Other,
                 () = clock.sleep_until(wake_at), if wake_at != Moment::NEVER => Input::Other,
             };
         }
@@ -112,7 +117,7 @@ impl<'a> Driver<'a> {
             self.member.leave(ExitReason::ShutDown, now);
         }
 
-        self.tasks.forward_events(&mut self.member, now);
+        self.tasks.forward_events(&mut self.member, &mut self.failures, now);
         match input {
             Input::MapResult(result) => self.handle_response(result, now),
             Input::Takeover(takeover) => self.member.on_takeover(takeover, now),
@@ -202,8 +207,14 @@ impl<'a> Driver<'a> {
         {
             known.is_drained = state == MemberState::Drained;
         }
+        for shard in &hung {
+            if known.failing.binary_search(shard).is_err() {
+                self.failures.push(shard.clone(), "the work has saved no checkpoint within the stall timeout");
+            }
+        }
         let failing: BTreeSet<_> = self.member.failing().chain(&hung).cloned().collect();
         known.failing = failing.into_iter().collect();
+        self.failures.keep_turns_of(&known.failing);
         let poison = known.entry.map_or(0, |entry| map.poison_shards_of(entry.term.slot));
 
         self.local.report(ShardEvent::Gauges(ShardGauges {
@@ -222,8 +233,12 @@ impl<'a> Driver<'a> {
 
         if now >= self.next_metadata_update {
             self.next_metadata_update = now.after(self.local.group.locks.timing().heartbeat());
-            let metadata =
-                Some(MemberMetadata::encode(&settings.name, &known.failing, is_limited, &settings.advertised));
+            let mut metadata = MemberMetadata::new(&settings.name, &known.failing);
+            metadata.moved_count = Some(known.entry.map_or(0, |entry| map.moved_shards_of(entry.term.slot).count()));
+            if is_limited {
+                metadata.set_limited(self.failures.last_stored.as_ref());
+            }
+            let metadata = Some(metadata.encode(&settings.advertised));
             if metadata != self.lock.data() {
                 self.lock.set_data(metadata);
             }

@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind};
 use crate::lease::{Context, no_randomness};
 use crate::lock::{Document, LockClient};
 use crate::protocol::{Consistency, Version};
-use crate::store::{CheckpointWrite, DataChange, Key, StoredCheckpoint, Versioned, breaks_a_line};
+use crate::store::{CheckpointWrite, DataChange, Key, StoredCheckpoint, StoredFailure, Versioned, breaks_a_line};
 
 const MAX_NAME_BYTES: usize = 256;
 /// The maximum length of a group's name. Even with the longest shard name appended, keys fit into DynamoDB's 2,048
@@ -116,6 +116,15 @@ impl GroupStore {
         let write = |context: Arc<Context>| async move {
             let version = context.background_random.version().ok_or_else(no_randomness)?;
             context.store.mark_removed(&key, revision, &version, &context.settings.owner).await
+        };
+        self.locks.call(write).await
+    }
+
+    pub(super) async fn write_failure(&self, shard: &str, failure: StoredFailure) -> Result<(), Error> {
+        let key = self.checkpoint_key(shard);
+        let write = |context: Arc<Context>| async move {
+            let version = context.background_random.version().ok_or_else(no_randomness)?;
+            context.store.write_shard_failure(&key, &failure, &version, &context.settings.owner).await
         };
         self.locks.call(write).await
     }

@@ -160,7 +160,7 @@ async fn acquire(
 ) -> Result<Option<(SlotTerm, Lock)>, Error> {
     let settings = &local.settings;
     let acquire = local.group.locks.acquire(local.group.slot_key(slot)).failure_log(&local.slot_failures);
-    let acquire = acquire.data(MemberMetadata::encode(&settings.name, &[], false, &settings.advertised));
+    let acquire = acquire.data(MemberMetadata::new(&settings.name, &[]).encode(&settings.advertised));
     let acquire = acquire.for_work(WorkLimits {
         drain: settings.timing.drain,
         overtime: SLOT_OVERTIME,

@@ -16,10 +16,15 @@ pub(super) struct MemberMetadata {
     pub(super) failing: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_limited: bool,
+    /// A shard that has failed on a limited member. It takes the room of `failing`, once the failing shards have moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_failed: Option<String>,
+    /// How many shards of the member had moved because they failed. If the map has more, `failing` is out of date.
+    pub(super) moved_count: Option<usize>,
 }
 
 impl MemberMetadata {
-    pub(super) fn encode(name: &str, failing: &[ShardId], is_limited: bool, advertised: &[u8]) -> Vec<u8> {
+    pub(super) fn new(name: &str, failing: &[ShardId]) -> Self {
         let mut listed = Vec::new();
         let mut bytes = 0;
         for shard in failing.iter().map(ToString::to_string) {
@@ -31,8 +36,34 @@ impl MemberMetadata {
             listed.push(shard);
         }
 
-        let metadata = Self { name: name.to_owned(), failing_count: failing.len(), failing: listed, is_limited };
-        let json = serde_json::to_vec(&metadata).unwrap_or_default();
+        let name = name.to_owned();
+        Self { name, failing_count: failing.len(), failing: listed, moved_count: Some(0), ..Self::default() }
+    }
+
+    pub(super) fn set_limited(&mut self, last_failed: Option<&ShardId>) {
+        self.is_limited = true;
+        if self.failing.is_empty() {
+            self.last_failed = last_failed.map(ToString::to_string);
+        }
+    }
+
+    /// Lists shards that have arrived with their failures since the member wrote this data.
+    pub(super) fn add_failing(&mut self, shards: impl Iterator<Item = String>) {
+        for shard in shards {
+            if !self.failing.contains(&shard) {
+                self.failing.push(shard);
+            }
+        }
+        self.failing_count = self.failing_count.max(self.failing.len());
+    }
+
+    /// The shard whose last failure explains why the member is failing or limited.
+    pub(super) fn failed_shard(&self) -> Option<&String> {
+        self.failing.first().or(self.last_failed.as_ref())
+    }
+
+    pub(super) fn encode(&self, advertised: &[u8]) -> Vec<u8> {
+        let json = serde_json::to_vec(self).unwrap_or_default();
         [&json, advertised].join(&b'\n')
     }
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::plan::{Balance, DesiredState, GroupMap, MemberState, ShardEntry, is_crash_loop};
 use crate::error::Error;
+use crate::store::StoredCheckpoint;
 
 /// The number of the shard that `key` belongs to, in a group of `count` numbered shards.
 ///
@@ -228,6 +230,31 @@ pub struct MemberStatus {
     pub failing_count: usize,
     /// The names of the failing shards. A long list is truncated.
     pub failing: Vec<String>,
+    /// The last failure of one shard, as an example of why the member has failing shards or is limited. `None` if the member
+    /// is well, and if that failure can't be read.
+    pub failure: Option<ShardFailure>,
+}
+
+/// The last failure of a shard's work: see [`ShardAdmin::last_failure`](super::ShardAdmin::last_failure).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardFailure {
+    /// The shard's name, or its number as text.
+    pub shard: String,
+    /// When the work failed.
+    pub at: SystemTime,
+    /// The [name](super::ShardsBuilder::member_name) of the member that ran the work.
+    pub member: String,
+    /// The first 160 characters of the work's error.
+    pub reason: String,
+}
+
+impl ShardFailure {
+    pub(super) fn of(shard: &str, checkpoint: StoredCheckpoint) -> Option<Self> {
+        let failure = checkpoint.last_failure?;
+        let at = UNIX_EPOCH.checked_add(failure.time)?;
+        Some(Self { shard: shard.to_owned(), at, member: failure.member, reason: failure.reason })
+    }
 }
 
 /// What this process does in its group: see [`Shards::status`](super::Shards::status).
@@ -241,7 +268,8 @@ pub struct LocalStatus {
     /// The shards whose work runs or drains here.
     pub running: Vec<String>,
     /// The shards whose work has failed, and has neither succeeded nor run for a minute since, and those that have
-    /// exceeded the [stall timeout](super::ShardsBuilder::stall_timeout).
+    /// exceeded the [stall timeout](super::ShardsBuilder::stall_timeout). A shard that kept failing on its previous owner
+    /// counts too, until it has run as well here, or has saved a new checkpoint.
     pub failing: Vec<String>,
     /// Why the map or a slot can't be used, why access to checkpoints is denied, or why [`run`](super::Shards::run) has
     /// failed. `None` once the problem is resolved.

@@ -64,7 +64,8 @@ fn public_futures_are_send() {
         Shard: checkpoint(any()), guard(any(), async {}), guard_blocking(any(), drop);
         ShardAdmin: map(any()), status(any()), checkpoint(any(), ""), add(any(), [""]), remove(any(), [""]),
             pause(any(), [""]), resume(any(), [""]), drain(any(), ""), undrain(any(), ""), repair(any()),
-            checkpoint_saved_at(any(), ""), set_checkpoint(any(), "", ""), delete_checkpoint(any(), ""),
+            checkpoint_saved_at(any(), ""), last_failure(any(), ""),
+            set_checkpoint(any(), "", ""), delete_checkpoint(any(), ""),
             set_count(any(), 1), with_old_checkpoints(any(), [""]);
         Shards: run(any(), async |_| Ok(())), shutdown(any());
         StatusWatch: changed(any()), wait_for(any(), |_| true);

@@ -224,6 +224,13 @@ impl GroupMap {
         owned.filter(|shard| shard.history.is_poison()).count()
     }
 
+    /// The shards of the member in `slot` that have moved because they failed, and have made no progress since.
+    pub(crate) fn moved_shards_of(&self, slot: Slot) -> impl Iterator<Item = ShardId> {
+        let has_moved =
+            move |shard: &ShardEntry| shard.owner == Some(slot) && shard.is_wanted() && shard.history.moves > 0;
+        (0..self.shards.len()).filter(move |index| has_moved(&self.shards[*index])).map(|index| self.id(index))
+    }
+
     pub(crate) fn new(set: ShardSet) -> Self {
         let shards = match &set {
             ShardSet::Numbered(count) => *count,

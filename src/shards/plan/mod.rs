@@ -16,6 +16,7 @@
 //! | How many shards should each member have? | [`Balance`] |
 //! | When does work restart, and when is it given up? | [`WorkSupervisor`](work_supervisor::WorkSupervisor) |
 //! | Does a shard keep failing? | [`FailureStreak`](failure_streak::FailureStreak) |
+//! | When is the reason for a failure stored? | [`FailureQueue`] |
 //! | Is failing work the fault of a shard, a member, or neither? | [`FailureIsolation`](failure_isolation::FailureIsolation) |
 //! | Does a host or a poison shard cause repeated crashes? | [`crash_loop`] |
 //! | Did an evicted member crash, or only lose its lease? | [`RejoinHistory`] |
@@ -28,6 +29,7 @@ mod action;
 mod balance;
 mod crash_loop;
 mod failure_isolation;
+mod failure_queue;
 mod failure_streak;
 mod map;
 mod member;
@@ -40,6 +42,8 @@ mod work_supervisor;
 pub(crate) use action::{Action, ExitReason, MemberTiming};
 pub(crate) use balance::Balance;
 pub(crate) use crash_loop::is_crash_loop;
+#[allow(unused_imports, reason = "the simulator stores no failures")]
+pub(crate) use failure_queue::FailureQueue;
 pub use map::MemberState;
 pub(crate) use map::{
     CrashHistory, DesiredState, FailureHistory, GroupMap, MemberEntry, SLOTS, ShardEntry, ShardId, ShardSet, Slot,

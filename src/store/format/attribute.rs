@@ -39,6 +39,15 @@ pub(crate) const SAVED_AT: &str = "savedAtMillis";
 /// The revision of the map at which a shard was last removed, in that shard's checkpoint.
 #[cfg(feature = "shards")]
 pub(crate) const REMOVED_AT: &str = "removedAtRevision";
+/// When the work of a shard last failed, in that shard's checkpoint.
+#[cfg(feature = "shards")]
+pub(crate) const FAILED_AT: &str = "failedAtMillis";
+/// The name of the member on which that work failed.
+#[cfg(feature = "shards")]
+pub(crate) const FAILED_ON: &str = "failedOn";
+/// Why that work failed.
+#[cfg(feature = "shards")]
+pub(crate) const FAILURE_REASON: &str = "failureReason";
 /// The data of a lock, while an election uses the lock's record.
 pub(crate) const LOCK_DATA: &str = "dataOfLock";
 /// The command line's copy of the keys of `lock --once`.

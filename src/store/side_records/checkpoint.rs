@@ -43,6 +43,16 @@ pub(crate) struct StoredCheckpoint {
     pub(crate) saved_at: Option<Duration>,
     /// The revision of the map at which an operator last removed the shard.
     pub(crate) removed_at: Option<u64>,
+    pub(crate) last_failure: Option<StoredFailure>,
+}
+
+/// A failure of a shard's work, which is stored for operators.
+#[derive(Debug, Clone)]
+pub(crate) struct StoredFailure {
+    /// The time since 1970.
+    pub(crate) time: Duration,
+    pub(crate) member: String,
+    pub(crate) reason: String,
 }
 
 impl Expression {
@@ -73,19 +83,37 @@ impl Expression {
         expression
     }
 
-    /// Notes the removal of a shard, and changes neither the value nor the order of writes. A missing record becomes a
-    /// checkpoint without a value, which every other write may replace.
-    fn removal_mark(revision: u64, version: &Version, owner: &str, partition_key: &str) -> Self {
+    /// Begins a write that changes neither the value nor the order of writes. A missing record becomes a checkpoint without
+    /// a value, which every other write may replace.
+    fn checkpoint_note(version: &Version, owner: &str, partition_key: &str) -> Self {
         let mut expression = Self::new();
         expression.set_version(version);
-        expression.set("#removed", attribute::REMOVED_AT, ":removed", number(revision));
         expression.set_if_absent("#token", attribute::TOKEN, ":token", number(0));
         expression.set_if_absent("#number", attribute::CHECKPOINT, ":number", number(0));
         expression.set_released_lock_attributes(owner, LeaseFormat::Milliseconds);
 
         expression.define_name("#key", partition_key);
         expression.condition = "attribute_not_exists(#key) OR attribute_exists(#number)".to_owned();
+        expression
+    }
 
+    /// Notes the removal of a shard.
+    fn removal_mark(revision: u64, version: &Version, owner: &str, partition_key: &str) -> Self {
+        let mut expression = Self::checkpoint_note(version, owner, partition_key);
+        expression.set("#removed", attribute::REMOVED_AT, ":removed", number(revision));
+        expression.finish();
+        expression
+    }
+
+    /// Notes a failure of a shard's work, unless a later one is noted.
+    fn shard_failure(failure: &StoredFailure, version: &Version, owner: &str, partition_key: &str) -> Self {
+        let mut expression = Self::checkpoint_note(version, owner, partition_key);
+        expression.set("#failed", attribute::FAILED_AT, ":failed", number(failure.time.as_millis()));
+        expression.set("#member", attribute::FAILED_ON, ":member", AttributeValue::S(failure.member.clone()));
+        expression.set("#reason", attribute::FAILURE_REASON, ":reason", AttributeValue::S(failure.reason.clone()));
+
+        let is_latest = "attribute_not_exists(#failed) OR #failed <= :failed";
+        expression.condition = format!("({}) AND ({is_latest})", expression.condition);
         expression.finish();
         expression
     }
@@ -130,6 +158,22 @@ impl Store {
         };
         self.attempts.send(Op::UpdateItem, permit, attempt).await.map(drop)
     }
+
+    /// Stores a failure beside a shard's checkpoint. Leaves a record that is no checkpoint unchanged.
+    pub(crate) async fn write_shard_failure(
+        &self,
+        key: &Key,
+        failure: &StoredFailure,
+        version: &Version,
+        owner: &str,
+    ) -> Result<(), Error> {
+        let permit = self.permit(Urgency::Normal).await?;
+        let attempt = |client: Client| {
+            let expression = Expression::shard_failure(failure, version, owner, &self.schema.partition_key);
+            async move { self.update_item(&client, key, expression, ReturnedAttributes::All).await }
+        };
+        self.attempts.send(Op::UpdateItem, permit, attempt).await.map(drop)
+    }
 }
 
 fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
@@ -154,5 +198,13 @@ fn decode(item: &Item, key: &Key) -> Result<StoredCheckpoint, Error> {
         value,
         saved_at: whole_number(attribute::SAVED_AT).map(Duration::from_millis),
         removed_at: whole_number(attribute::REMOVED_AT),
+        last_failure: decode_failure(item),
     })
+}
+
+fn decode_failure(item: &Item) -> Option<StoredFailure> {
+    let millis = item.get(attribute::FAILED_AT)?.as_n().ok()?.parse().ok()?;
+    let member = item.get(attribute::FAILED_ON)?.as_s().ok()?.clone();
+    let reason = item.get(attribute::FAILURE_REASON)?.as_s().ok()?.clone();
+    Some(StoredFailure { time: Duration::from_millis(millis), member, reason })
 }

@@ -55,6 +55,7 @@ pub(super) async fn operates_shards() -> Faults {
     operator.pause(["eu"]).await.unwrap();
     operator.set_checkpoint("apac", "3").await.unwrap();
     assert!(operator.checkpoint_saved_at("apac").await.unwrap().is_some());
+    assert_eq!(operator.last_failure("apac").await.unwrap(), None);
     operator.delete_checkpoint("apac").await.unwrap();
     operator.resume(["eu"]).await.unwrap();
     operator.remove(["us"]).await.unwrap();

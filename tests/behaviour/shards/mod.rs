@@ -1,6 +1,7 @@
 //! Groups of shards: members join, leave and die. `tests/faults/shards.rs` has large groups.
 
 mod checkpoints;
+mod failures;
 mod imports;
 mod input;
 mod old_handles;
