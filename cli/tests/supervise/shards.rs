@@ -291,3 +291,16 @@ fn recipes_of_the_manual_work_after_all_members_were_killed() {
     follow_recipe(&place, "### Changing a checkpoint");
     assert_eq!(place.run("shards e checkpoint 3").stdout, "1042");
 }
+
+#[test]
+fn status_says_when_and_why_a_shard_fails() {
+    let place = Place::new();
+    let script = r#"[ "$ELECTION_SHARD" != 1 ] || exit 3; sleep 1000"#;
+    let _member = start_member(&place, &["--shards", "2", "--id", "web-1"], script);
+
+    let report = wait_for("the reason", || {
+        Some(place.run("shards e status").stdout).filter(|report| report.contains("Shard 1 last failed at 2"))
+    });
+
+    assert_contains(report, " UTC on web-1: the command has ended with exit code 3");
+}

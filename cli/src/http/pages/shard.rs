@@ -1,4 +1,4 @@
-//! The page of one shard: its state, its owner, and the size and age of its checkpoint.
+//! The page of one shard: its state, its owner, its last failure, and the size and age of its checkpoint.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     let checkpoint = checkpoint_facts(&admin, shard_name).await;
     let content = html! {
         h1 { (title) }
-        (request_notices(&pages, name, Some(&group)))
+        (request_notices(&pages, name, Some(shard_name), Some(&group)))
         p { a href=(link(name, None)) { "All shards of " (name) } }
         dl.facts #facts {
             div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }
@@ -47,14 +47,21 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     Ok(html_response(page_frame(&title, Some("events"), &pages.view.title, &content)))
 }
 
-/// Shows the size and age of a shard's checkpoint. The value is not shown, because pages are readable without the
-/// API token.
+/// Shows the size and age of a shard's checkpoint, and the failure that is stored with it. The value is not shown, because
+/// pages are readable without the API token.
 async fn checkpoint_facts(admin: &ShardAdmin, shard: &str) -> Result<Markup, Error> {
-    let (value, saved_at) = tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard))?;
+    let (value, saved_at, failure) =
+        tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard), admin.last_failure(shard))?;
     Ok(html! {
         div { dt { "Checkpoint" } dd { @if let Some(value) = value { (value.len()) " bytes" } @else { "none" } } }
         @if let Some(age) = saved_at.map(since) {
             div { dt { "Saved" } dd { (time_of_day(age)) } }
+        }
+        @if let Some(failure) = failure {
+            div {
+                dt { "Last failure" }
+                dd { (time_of_day(since(failure.at))) " on " (failure.member) ": " (failure.reason) }
+            }
         }
     })
 }

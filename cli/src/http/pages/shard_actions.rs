@@ -126,10 +126,14 @@ fn is_offered(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
     }
 }
 
-/// Shows the operators' latest requests for a group and its shards, each with its result, unless that result no longer
-/// holds. `group` is `None` if the group can't be read.
-pub(super) fn request_notices(pages: &PageState, name: &str, group: Option<&Group>) -> Markup {
-    let mut requests = pages.view.requests.recent(name, |subject| matches!(subject, RequestSubject::Group { .. }));
+/// Shows the operators' latest requests for a group, or those that concern its `shard`, each with its result, unless that
+/// result no longer holds. `group` is `None` if the group can't be read.
+pub(super) fn request_notices(pages: &PageState, name: &str, shard: Option<&str>, group: Option<&Group>) -> Markup {
+    let is_wanted = |subject: &RequestSubject| match subject {
+        RequestSubject::Group { change, .. } => shard.is_none_or(|shard| change.concerns(shard)),
+        _ => false,
+    };
+    let mut requests = pages.view.requests.recent(name, is_wanted);
     requests.retain(|request| match (&request.subject, group) {
         (RequestSubject::Group { change, .. }, Some(group)) if request.was_done_before(groups::MAX_AGE) => {
             !change.is_undone_in(group)

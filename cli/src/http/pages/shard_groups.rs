@@ -52,7 +52,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
 
     let content = html! {
         h1 { (name) }
-        (request_notices(&pages, name, reading.as_deref().ok()))
+        (request_notices(&pages, name, None, reading.as_deref().ok()))
         @match &reading {
             Err(error) => p.problem { "The group can't be read: " (format_message(error)) },
             Ok(group) => {

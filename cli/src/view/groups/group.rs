@@ -1,6 +1,6 @@
 //! A shard group at one moment, with its problems, as the verbs, the pages and `top` show it.
 
-use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardState, ShardStatus, shard_of};
+use dynamo_elector::shards::{GroupStatus, MemberStatus, ShardFailure, ShardState, ShardStatus, shard_of};
 use serde::Serialize;
 
 use crate::output::shell_quote;
@@ -97,12 +97,12 @@ impl Group {
         for member in alive.iter().filter(|member| member.failing_count > 0) {
             let names = list_shards(member.failing.iter().map(String::as_str), member.failing_count);
             let what = format!("Failing on {}: {names}", Member::new(member).title());
-            problems.push(Problem::with_advice(what, "Read its log."));
+            problems.push(Problem::with_advice(what, failure_advice(member.failure.as_ref())));
         }
         for member in alive.iter().filter(|member| member.is_limited) {
             let what =
                 format!("Work kept failing on {}, which takes fewer shards for now", Member::new(member).title());
-            problems.push(Problem::with_advice(what, "Read its log."));
+            problems.push(Problem::with_advice(what, failure_advice(member.failure.as_ref())));
         }
         problems
     }
@@ -192,6 +192,13 @@ impl Shard {
         };
         Self { name: shard.name, slot: owner.map(|owner| owner.slot), state, saved_ms_ago: None }
     }
+}
+
+/// Has a time of day instead of an age, so that the text changes only with the group.
+fn failure_advice(failure: Option<&ShardFailure>) -> String {
+    let Some(ShardFailure { shard, at, member, reason, .. }) = failure else { return "Read its log.".to_owned() };
+    let time = jiff::Timestamp::try_from(*at).unwrap_or_default().strftime("%F %H:%M:%S UTC");
+    format!("Shard {shard} last failed at {time} on {member}: {reason}")
 }
 
 fn crash_loop_problem(status: &GroupStatus) -> Option<Problem> {

@@ -26,6 +26,17 @@ pub(crate) enum GroupChange {
 }
 
 impl GroupChange {
+    /// Whether the change names `shard`, or concerns the whole group.
+    pub(crate) fn concerns(&self, shard: &str) -> bool {
+        match self {
+            Self::Add(names) | Self::Remove(names) | Self::Pause(names) | Self::Resume(names) => {
+                names.iter().any(|name| name == shard)
+            }
+            Self::SetCheckpoint { shard: name, .. } | Self::DeleteCheckpoint { shard: name } => name == shard,
+            Self::SetCount(_) | Self::Drain { .. } | Self::Undrain { .. } | Self::Repair => true,
+        }
+    }
+
     /// Whether this is a pause or a resume, and `group` shows a shard for which it has been undone.
     pub(crate) fn is_undone_in(&self, group: &Group) -> bool {
         let (names, is_paused) = match self {
