@@ -216,9 +216,20 @@ impl<'a> JobView<'a> {
         if text.is_empty() { None } else { Some(text) }
     }
 
+    /// Why the last run that has ended was cancelled, if it was, and if that is why the job counts as failing.
+    fn cancellation(self) -> Option<&'a str> {
+        let last_ended = self.runs().find(|run| run.status.ended.is_some() && run.status.attempts > 0)?;
+        if last_ended.state == RunState::Cancelled && self.status.failures > 0 { last_ended.reason } else { None }
+    }
+
     /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
     pub(super) fn problem(self) -> String {
         let name = &self.status.name;
+        let has_only_cancelled_runs = self.health() == JobHealth::Failing && self.status.last_failure.is_none();
+        if has_only_cancelled_runs && let Some(why) = self.cancellation() {
+            return format!("the last run of {name} was stopped: {why}");
+        }
+
         match self.health() {
             JobHealth::Overdue => format!("{name} is {}", self.next()),
             JobHealth::Failing if self.status.last_success.is_some() => {
@@ -286,6 +297,7 @@ impl<'a> JobView<'a> {
             details.push(format!("{} triggered", job.triggers_left));
         }
 
+        details.extend(self.cancellation().map(|why| format!("the last run was stopped: {why}")));
         if job.failures > 1 {
             details.push(format!("{} failures in a row", job.failures));
         }

@@ -292,6 +292,9 @@ fn run_that_hangs_is_cancelled_with_its_triggers() {
     assert_eq!(answer.matches(" cancelled").count(), 1, "{answer}");
     assert_eq!(answer.matches(" withdrawn").count(), 2, "{answer}");
 
+    let list = place.run("jobs e list").ends_with(1).stdout;
+    assert!(list.contains("the last run was stopped: an operator cancelled it"), "{list}");
+
     // Only a new trigger starts another run.
     place.write("go", "");
     let trigger = place.run("jobs e trigger j --wait").ok();

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::exit;
 use crate::output::{Output, millis, shell_quote};
-use crate::view::failed_terms::restart_or_retire;
+use crate::view::failed_terms::{advice_without_leader, restart_or_retire};
 use crate::view::job::{JobView, since, until};
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::record::{author, is_retired};
@@ -98,6 +98,8 @@ struct ElectionStatus {
     is_retired: bool,
     /// The operator who has paused the whole election.
     paused_by: Option<String>,
+    /// What to do if there is no leader.
+    advice: String,
 }
 
 /// A crashed leader still appears in the record. With `needs_heartbeat`, the leader therefore counts as alive only when
@@ -125,7 +127,8 @@ async fn read_election(locks: &LockClient, name: &str, needs_heartbeat: bool) ->
         if is_released { fencing_token } else { fencing_token.and_then(|token| token.checked_sub(1)) };
 
     let paused_by = record.and_then(LockRecord::pause).map(|pause| author(pause).to_owned());
-    ElectionStatus { has_leader, term, last_ended_term, is_retired: record.is_some_and(is_retired), paused_by }
+    let advice = record.map_or_else(|| restart_or_retire(name), advice_without_leader);
+    ElectionStatus { has_leader, term, last_ended_term, is_retired: record.is_some_and(is_retired), paused_by, advice }
 }
 
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
@@ -135,7 +138,7 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
 
     // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
     let is_any_overdue = views.clone().any(|job| job.overdue().is_some());
-    let ElectionStatus { has_leader, term, last_ended_term, is_retired, paused_by } =
+    let ElectionStatus { has_leader, term, last_ended_term, is_retired, paused_by, advice } =
         read_election(locks, name, is_any_overdue).await;
     let has_no_leader = has_leader == Some(false);
     let views = views.map(|job| JobView { has_no_leader, is_retired, term, ..job });
@@ -153,7 +156,7 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
             let resume = format!("resume {}", shell_quote(name));
             output.note(&format!("{name} is paused by {operator}, so no job starts until you run `{resume}`."));
         } else if has_no_leader && is_any_in_trouble {
-            output.note(&format!("{name} has no leader: see `status`. {}", restart_or_retire(name)));
+            output.note(&format!("{name} has no leader: see `status`. {advice}"));
         }
     }
 

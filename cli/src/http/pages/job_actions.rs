@@ -18,8 +18,8 @@ use super::page_state::{ErrorPage, PageState, html_response};
 use crate::http::listener::Peer;
 use crate::http::request::QueryParams;
 use crate::view::job::JobView;
-use crate::view::requests::RequestSubject;
 use crate::view::requests::job::JobAction;
+use crate::view::requests::{OutcomeKind, RequestOutcome, RequestSubject};
 
 /// An action, and the texts of its confirmation form.
 struct JobActionForm {
@@ -80,6 +80,15 @@ pub(super) fn request_notices(pages: &PageState, election: &str, job: JobView<'_
         RequestSubject::Job { action, .. } if request.was_done_before(job.age) => !action.is_undone_in(job.status),
         _ => true,
     });
+
+    for request in &mut requests {
+        let is_trigger = matches!(request.subject, RequestSubject::Job { action: JobAction::Trigger, .. });
+        let is_accepted = request.answer.outcome.status == OutcomeKind::Accepted;
+        if is_trigger && is_accepted && job.status.triggers_left == 0 && request.has_ended_before(job.age) {
+            request.answer =
+                RequestOutcome::new(OutcomeKind::Done, "the run no longer waits: see the last runs").into();
+        }
+    }
     election_actions::request_notices(&requests)
 }
 

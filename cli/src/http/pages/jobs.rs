@@ -49,7 +49,8 @@ pub(super) async fn list_page(
         p.problem[is_trouble] {
             (summary) ". " (leader_sentence(&election))
             @if is_trouble && election.liveness.is_vacant() && election.pause.is_none() {
-                span.advice { (format_message(&restart_or_retire(name))) }
+                @let advice = election.problems.iter().find_map(|problem| problem.advice.clone());
+                span.advice { (format_message(&advice.unwrap_or_else(|| restart_or_retire(name)))) }
             }
         }
         @if has_search {

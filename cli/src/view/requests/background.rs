@@ -61,7 +61,7 @@ impl TrackedRequest {
     }
 
     /// Whether the request had ended before a read that is `read_age` old. Only such a read can outdate the outcome.
-    fn has_ended_before(&self, read_age: Duration) -> bool {
+    pub(crate) fn has_ended_before(&self, read_age: Duration) -> bool {
         self.ended.is_some_and(|ended| ended.elapsed() > read_age)
     }
 
