@@ -11,10 +11,12 @@ use crate::store::{StoredFailure, truncated};
 
 const MAX_REASON_CHARS: usize = 160;
 
+type EndedWrite = (ShardId, StoredFailure, Result<(), Error>);
+
 pub(super) struct FailureWriter<'a> {
     local: &'a LocalMember,
     queue: FailureQueue<StoredFailure>,
-    write: Fuse<BoxFuture<'a, (ShardId, StoredFailure, Result<(), Error>)>>,
+    write: Fuse<BoxFuture<'a, EndedWrite>>,
     /// The shard whose failure was stored last.
     pub(super) last_stored: Option<ShardId>,
 }
