@@ -134,15 +134,18 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
     assert.equal(nestedError, "Lost");
   });
 
-  test("is replaced by the first request of a new process after a crash, also with a long lease", async (context) => {
-    const variables = { DYNAMO_ELECTOR_TIMING: "default", DYNAMO_ELECTOR_LEASE: "15s" };
-    const { holder, sidecar, env, other } = await hold(context, `await elector.withLock("k", {}, block);`, variables);
-    await assert.rejects(other.withLock("k", {}, token), Busy);
-    process.kill(sidecar, "SIGKILL");
-    holder.kill("SIGKILL");
-    await delay(16_000);
-    const script = `${PRELUDE} console.log(await elector.withLock("k", {}, (lock) => "token " + lock.fencingToken));`;
-    const next = spawn(process.execPath, ["--input-type=module", "-e", script], { env, stdio: ["ignore", "pipe", 2] });
-    assert.equal(String(await next.stdout.toArray()).trim(), "token 2");
-  });
+  for (const method of ["withLock", "withTerm"]) {
+    test(`is replaced by the first ${method} of a new process after a crash, also with a long lease`, async (context) => {
+      const variables = { DYNAMO_ELECTOR_TIMING: "default", DYNAMO_ELECTOR_LEASE: "15s" };
+      const first = `await elector.${method}("k", { waitMs: 20_000 }, block);`;
+      const { holder, sidecar, env, other } = await hold(context, first, variables);
+      await assert.rejects(other[method]("k", {}, token), Busy);
+      process.kill(sidecar, "SIGKILL");
+      holder.kill("SIGKILL");
+      await delay(16_000);
+      const script = `${PRELUDE} console.log(await elector.${method}("k", {}, (lease) => "token " + lease.fencingToken));`;
+      const next = spawn(process.execPath, ["--input-type=module", "-e", script], { env, stdio: ["ignore", "pipe", 2] });
+      assert.equal(String(await next.stdout.toArray()).trim(), "token 2");
+    });
+  }
 });

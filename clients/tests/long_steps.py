@@ -273,6 +273,25 @@ def exit_waits_for_work_that_listens(form):
         assert wait_for_end_reason(fleet) != "work_failed"
 
 
+def stop_in_a_signal_handler_returns_although_the_work_needs_the_interrupted_code():
+    main = """
+import threading
+mutex = threading.Lock()
+signal.signal(signal.SIGTERM, lambda *_: leader.stop())
+with mutex:
+    while 'begin' not in open('../ledger').read(): time.sleep(0.05)
+    signal.raise_signal(signal.SIGTERM)
+    say('handled')
+leader.wait()
+"""
+    with new_fleet() as fleet:
+        leader = start(fleet, "a", PRELUDE + THREADS + main, "term.stopping.wait(); mutex.acquire()")
+
+        assert leader.wait(PATIENCE) == 0
+
+        assert ledger(fleet) == ["begin", "handled", "end"], ledger(fleet)
+
+
 def end_reason_without_a_release(sidecar, ending):
     with new_fleet() as fleet:
         script = f"term = Elector({settling(fleet, sidecar, 0)}).term('k', wait=60)\n{ending}"
@@ -305,6 +324,7 @@ def cases():
         yield case(work_hands_off, form, sidecar)
     for form in EXITS:
         yield case(exit_waits_for_work_that_listens, form)
+    yield case(stop_in_a_signal_handler_returns_although_the_work_needs_the_interrupted_code, name="threads")
     for client, event in itertools.product(["threads", "node"], [nothing, handoff]):
         yield case(suspended_leader_is_replaced, client, event)
     for sidecar, settle in itertools.product(SIDECARS, [0, 1]):

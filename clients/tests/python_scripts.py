@@ -117,31 +117,30 @@ def lost_lock_without_a_block_expires():
         assert start_rival(fleet).wait() == 0
 
 
-def closed_event_loop_loses_its_lock_and_a_stopped_one_keeps_it():
-    script = """
+STOPPED_LOOP = """
 async def main():
     async with AsyncElector().lock('k'):
         loop.stop()
         await asyncio.sleep(600)
-loop = LIBRARY.new_event_loop()
+loop = new_event_loop()
 task = loop.create_task(main())
 loop.run_forever()
 """
+LOOP_IMPORTS = ["from asyncio import new_event_loop\n", "from uvloop import new_event_loop\n"]
 
-    def closed(library):
+
+def closed_event_loop_loses_its_lock():
+    def check(first):
         with new_fleet() as fleet:
-            source = script.replace("LIBRARY", library) + "loop.close(); say('held'); time.sleep(600)"
-            start_holder(fleet, source, "import uvloop\n")
+            start_holder(fleet, STOPPED_LOOP + "loop.close(); say('held'); time.sleep(600)", first)
             assert start_rival(fleet).wait() == 0
 
-    def stopped(library):
-        source = script.replace("LIBRARY", library) + f"say('held'); time.sleep({2 * LEASE}); say('still held')"
-        hang_admits_no_second_holder(source, "import uvloop\n")
+    list(ThreadPoolExecutor(2).map(check, LOOP_IMPORTS))
 
-    with ThreadPoolExecutor(4) as threads:
-        runs = [threads.submit(check, library) for check in [closed, stopped] for library in ["asyncio", "uvloop"]]
-    for run in runs:
-        run.result()
+
+def stopped_event_loop_keeps_its_lock():
+    script = STOPPED_LOOP + f"say('held'); time.sleep({2 * LEASE}); say('still held')"
+    list(ThreadPoolExecutor(2).map(hang_admits_no_second_holder, [script] * 2, LOOP_IMPORTS))
 
 
 def killed_hanging_holder_is_released():
@@ -202,7 +201,7 @@ asyncio.run(main())
             _, while_alive, when_dead = said(fleet)
             assert "held by" in while_alive and when_dead == "got it", said(fleet)
 
-    list(ThreadPoolExecutor(3).map(check, [threads, tasks, threads], ["lock", "lock", "term"]))
+    list(ThreadPoolExecutor(4).map(check, [threads, tasks] * 2, ["lock", "lock", "term", "term"]))
 
 
 def leader_reports_a_wrong_setting_and_recovers():
@@ -344,7 +343,8 @@ CASES = [
     block_that_runs_on_after_a_loss_keeps_others_out,
     hang_ends_what_has_its_own_limit,
     lost_lock_without_a_block_expires,
-    closed_event_loop_loses_its_lock_and_a_stopped_one_keeps_it,
+    closed_event_loop_loses_its_lock,
+    stopped_event_loop_keeps_its_lock,
     killed_hanging_holder_is_released,
     suspended_holder_loses_its_lock,
     first_request_gets_the_lease_of_a_dead_holder,

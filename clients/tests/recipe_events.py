@@ -30,6 +30,9 @@ from recipes import new_fleet
 
 #: Longer than the 10 s for which `stop` waits by default, and than any promise of the default lease.
 LONG_STEP = 13
+#: What the manual adds to the longest step for a grace period, and the grace period that it names for the web recipes.
+TIME_TO_EXIT = 5
+WEB_GRACE_PERIOD = 30
 
 #: The file `seconds` has the length of the next step, and the file `broken` makes a step fail. A step does not end
 #: while the file `hold` exists. The file `draining` appears one second after such a step was told to stop.
@@ -121,10 +124,20 @@ def handler_of(recipe, step):
     return replace(recipe, work=r"(?<=lock\.ensure\(1\.0\)).*|(?<=lock\.ensure\(1000\)).*", step=f"; {step}")
 
 
+def blocking(recipe):
+    """After each step, the loop blocks its interpreter or event loop for 20 s."""
+    if recipe.file.endswith(".py"):
+        return replace(recipe, step=f"{recipe.step}; import ctypes; ctypes.PyDLL(None).sleep(20)")
+    block = "Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20_000);"
+    return replace(recipe, step=f"{{ {recipe.step} {block} }}")
+
+
 PLAIN = python_loop("leader.py", "python leader.py")
 FASTAPI = python_loop(
     "api.py", line_with("uvicorn").replace("--workers 2", "--workers 1"), "await asyncio.to_thread(step, term)"
 )
+#: Python's exit would wait for a thread that hangs, so here the task hangs.
+HUNG_FASTAPI = replace(FASTAPI, step="open('steps', 'a').write('1 0' + chr(10)); await asyncio.sleep(3600)")
 GUNICORN = [gunicorn("sync"), gunicorn("gthread"), gunicorn("gevent")]
 DJANGO = python_loop("bill.py", line_with("python manage.py"))
 APSCHEDULER = python_loop("scheduler.py", line_with("python scheduler.py"))
@@ -134,6 +147,7 @@ NODE_CRON = node_loop("jobs.mjs")
 FENCED_PYTHON = replace(PLAIN, name="fenced_item.py", effect="fenced write")
 FENCED_NODE = replace(NODE_CRON, name="fenced.mjs", effect="fenced write")
 LOOPS = [PLAIN, FASTAPI, *GUNICORN, DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON, FENCED_PYTHON, FENCED_NODE]
+BLOCKABLE_LOOPS = [PLAIN, FASTAPI, GUNICORN[2], DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]
 NODE_PROGRAMS = [EXPRESS_5, NODE_CRON, under_npm(EXPRESS_5), under_npm(NODE_CRON)]
 #: The loops that handle signals themselves. In the others, uvicorn or gunicorn does.
 PROGRAMS = [PLAIN, DJANGO, APSCHEDULER, *NODE_PROGRAMS]
@@ -151,6 +165,11 @@ SCRIPTS = [
     Recipe("README in Python", "main.py", README_PYTHON, "python main.py", r"print\(.*", "step(lock)"),
     Recipe("README in Node", "main.mjs", README_NODE, "node main.mjs", r"console\.log\(.*?\)", "step(lock)"),
     Recipe("handler.py", "main.py", INVOKED_HANDLER, "python main.py", r"return \{.*", "step(lock)"),
+]
+#: The recipes whose id comes from a message. Each gets a function `call`, which takes an id.
+MESSAGE_HANDLERS = [
+    Recipe(file, "main.py", f"{SOURCES[file]}call = {call}\n", "python main.py", r"return .*", "step(lock)")
+    for file, call in [("handler.py", "lambda id: handler({'customer': id}, None)"), ("tasks.py", "charge")]
 ]
 
 
@@ -209,7 +228,7 @@ class Replica:
         imports = "import asyncio\nfrom step import step\n" if is_python else 'import { step } from "./step.mjs";\n'
 
         self.path = self.folder / self.recipe.file
-        if self.recipe is DJANGO:
+        if self.recipe.file == DJANGO.file:
             shell("django-admin startproject site_config .", self.folder, self.fleet.variables)
             with (self.folder / "site_config/settings.py").open("a") as settings:
                 settings.write("INSTALLED_APPS += ['billing']\n")
@@ -307,9 +326,11 @@ def new_replica(installed, recipe):
 
 def step_finishes_after_signal(replica, number):
     states_at_effects = []
+    times_of_effects = []
 
     def accept():
         states_at_effects.append(replica.state("billing"))
+        times_of_effects.append(time.monotonic())
         return 200, b""
 
     replica.aws.answer = accept
@@ -324,6 +345,9 @@ def step_finishes_after_signal(replica, number):
     status = replica.process.wait(60)
 
     assert states_at_effects == ["held"], states_at_effects
+    delay = time.monotonic() - times_of_effects[0]
+    print(f"{replica.recipe.name}: the process exits {delay:.1f} s after its step")
+    assert delay < TIME_TO_EXIT, delay
     # After its shutdown, uvicorn raises the signal again.
     assert status in ([0, -number] if replica.recipe is FASTAPI else [0]), status
     replica.wait_for_release("billing")
@@ -336,6 +360,18 @@ def step_finishes_after_sigterm(replica):
 
 def step_finishes_after_sigint(replica):
     step_finishes_after_signal(replica, signal.SIGINT)
+
+
+def deploy_gives_up_on_a_hung_step(replica):
+    replica.start_held_step()
+
+    replica.process.terminate()
+    terminated_at = time.monotonic()
+    replica.process.wait(90)
+
+    duration = time.monotonic() - terminated_at
+    print(f"{replica.recipe.name}: with a hung step, the deploy takes {duration:.1f} s")
+    assert duration < WEB_GRACE_PERIOD, duration
 
 
 def step_finishes_after_ctrl_c(replica):
@@ -400,6 +436,15 @@ def step_finishes_in_recycled_worker(replica):
     replica.wait_for_step(after_token=token)
 
     assert replica.aws.effects == 1, f"the step has had {replica.aws.effects} effects"
+
+
+def worker_with_a_hung_step_is_recycled(replica):
+    replica.fleet.variables["GUNICORN_CMD_ARGS"] = "--max-requests 1"
+    replica.start_held_step()
+
+    assert replica.charge() == 200
+
+    wait_for("the next worker", lambda: replica.log().count("Booting worker") == 2, WEB_GRACE_PERIOD)
 
 
 def step_finishes_in_stopped_idle_worker(replica):
@@ -492,6 +537,15 @@ def handoff_waits_for_a_long_step(replica):
 
     assert (status["state"], status["fencing_token"]) == ("held", token), status
     replica.wait_for_step(after_token=token)
+
+
+def blocking_step_keeps_the_term(replica):
+    replica.start(0)
+    token = replica.wait_for_step()
+
+    wait_for("the step after the blocking one", lambda: len(replica.steps()) > 1, 90)
+
+    assert replica.steps()[1][0] == token, replica.steps()
 
 
 # Fenced writes
@@ -612,13 +666,15 @@ def lost_lock_fails_the_script(replica):
 
 
 def customer_id_is_converted_once(replica):
-    script = f"{SOURCES['handler.py']}\nprint(handler({{'customer': '07'}}, None))\nhandler({{'customer': 7.9}}, None)"
-    replica.path.write_text(script.replace("lock.fencing_token}", "lock.fencing_token, lock.name: customer}"))
+    """The work prints the lock's name and the id that it would store."""
+    replica.edit_recipe(r"step\(lock\)", "print(lock.name, repr(customer))")
+    with replica.path.open("a") as script:
+        script.write("call('07'); call(7.9)")
 
     replica.start(0)
 
     assert replica.process.wait(60) == 1
-    assert "'customer/7': 7}" in replica.log(), replica.log()
+    assert "customer/7 7\n" in replica.log(), replica.log()
     assert "ValueError" in replica.log(), replica.log()
 
 
@@ -644,6 +700,9 @@ CASES = [
     (loop_resumes_after_outage_and_lost_lease, LOOPS),
     (busy_lock_gives_409_and_lost_lock_a_logged_503, WEB_HANDLERS),
     (handoff_waits_for_a_long_step, [PLAIN, GUNICORN[2], DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
+    (deploy_gives_up_on_a_hung_step, [HUNG_FASTAPI, *GUNICORN]),
+    (worker_with_a_hung_step_is_recycled, [GUNICORN[0]]),
+    (blocking_step_keeps_the_term, [blocking(loop) for loop in BLOCKABLE_LOOPS]),
     (step_finishes_after_sigterm, LOOPS),
     (step_finishes_after_sigint, [PLAIN, FASTAPI, DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
     (step_finishes_in_recycled_worker, GUNICORN),
@@ -659,7 +718,7 @@ CASES = [
     (failed_write_ends_the_term, [FENCED_PYTHON, FENCED_NODE]),
     (block_finishes_if_sigterm_is_handled, SCRIPTS),
     (failed_block_fails_the_script, SCRIPTS),
-    (customer_id_is_converted_once, SCRIPTS[2:]),
+    (customer_id_is_converted_once, MESSAGE_HANDLERS),
     (error_of_the_work_is_logged_and_invites_no_retry, WEB_HANDLERS),
     (worker_that_fails_to_start_shows_only_its_own_error, [GUNICORN[0]]),
 ]

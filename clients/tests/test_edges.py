@@ -153,6 +153,17 @@ print(lock.stopping.is_set(), lock.lost.is_set())
                 lock.release()
         self.lock_that_another_has_held().release(failed=True)
 
+    def test_release_in_a_forked_child_reports_no_loss_and_leaves_the_lock(self):
+        process = self.python("""
+import os
+lock = elector.lock("k")
+if not os.fork():
+    lock.release()
+    os._exit(0)
+print(os.wait()[1], lock.sleep(1))
+""")
+        self.assertEqual((process.stdout.read(), process.wait()), ("0 True\n", 0))
+
     def test_release_inside_the_block_is_no_error(self):
         with self.elector.lock("k") as lock:
             lock.release()

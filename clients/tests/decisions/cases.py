@@ -703,6 +703,16 @@ CONCURRENT = [
         why=CANCELS,
     ),
     Case(
+        "silent sidecar holds up the ensure of all expired leases for one second",
+        "idle 1, ensure 0, step",
+        "0 acquire, <31.6 release, <31.6 Lost",
+        blocks=200,
+        pauses={0.5: 30},
+        renew={0: SILENCE},
+        differs={"asyncio": None},
+        why=CANCELS,
+    ),
+    Case(
         "slow sidecar holds up all overdue leases for one answer",
         "idle 1, sleep 0, ensure 1, step",
         "0 acquire, <4.4 step, release, done",
