@@ -76,6 +76,9 @@ pub struct JobStatus {
     pub backfill_started: usize,
     /// The number of triggered runs that have not started yet.
     pub triggers_left: usize,
+    /// The latest of those runs, named as in [`RunStatus::run`].
+    #[serde(skip)]
+    pub last_trigger: Option<String>,
     /// Whether the latest leader lacks this job. Its pending runs wait for a leader that has the job.
     pub is_removed: bool,
     /// Why the record of the job can't be used. If this is set, the job does not run, and only `name` and
@@ -224,10 +227,10 @@ impl JobStatus {
         // applied to the job's record yet.
         let are_backfills_cancelled = requested.cancelled > state.served;
         let mut backfills = if are_backfills_cancelled { Vec::new() } else { state.backfills.clone() };
-        let mut triggers_left = 0;
+        let mut triggers = Vec::new();
         for request in requested.requests.into_iter().filter(|request| request.id > state.served) {
             match request.kind {
-                RequestKind::Trigger => triggers_left += 1,
+                RequestKind::Trigger => triggers.push(Occurrence::Triggered(request.id)),
                 RequestKind::Backfill(from, until) => backfills.push(Backfill::new(from, until, request.timetable)),
             }
         }
@@ -270,7 +273,8 @@ impl JobStatus {
             host: state.host.clone(),
             backfill_left: backfills.iter().filter_map(|backfill| backfill.remaining(&state.timetable)).sum(),
             backfill_started: backfills.iter().map(|backfill| backfill.started).sum(),
-            triggers_left,
+            triggers_left: triggers.len(),
+            last_trigger: triggers.last().map(Occurrence::to_string),
             is_removed,
             error: None,
         }

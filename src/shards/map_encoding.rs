@@ -17,7 +17,7 @@ use crate::store::{Content, Key, TextKind};
 pub const MAX_SHARDS: usize = 10_000;
 /// The most members in a group.
 pub const MAX_MEMBERS: usize = SLOTS as usize;
-/// The maximum size of an encoded map, not counting its history of failures and crashes. It limits named shards to
+/// The maximum size of an encoded map, not counting its history of failures, crashes and pauses. It limits named shards to
 /// about 2,200 names of 20 bytes.
 pub const MAX_MAP_BYTES: usize = 65_536;
 pub(super) const MAX_WEIGHT: u32 = 1_000;
@@ -50,6 +50,9 @@ struct MapJson {
     /// A stored map may lack this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     saves: bool,
+    /// The revisions of the last pause and of the last resume. A stored map may lack them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<(u64, u64)>,
 }
 
 impl Content for GroupMap {
@@ -99,6 +102,7 @@ fn encode(map: &GroupMap) -> String {
         crashes: map.crashes.map(|it| (it.generations, it.previous, it.current, it.latest)),
         history,
         saves: map.saves,
+        paused: if map.last_pause > 0 { Some((map.last_pause, map.last_resume)) } else { None },
     };
     serde_json::to_string(&text).expect("it has only numbers, texts and lists")
 }
@@ -134,7 +138,7 @@ fn encode_runs(letters: impl Iterator<Item = [u8; 2]>) -> String {
 
 /// Parses a map, and validates everything that the state machines in `plan` rely on.
 fn decode(content: &str) -> Result<GroupMap, String> {
-    let MapJson { revision, count, names, members, owners, crashes, history, saves, .. } =
+    let MapJson { revision, count, names, members, owners, crashes, history, saves, paused, .. } =
         serde_json::from_str(content).map_err(|error| error.to_string())?;
     let (shard_count, set) = match (count, names) {
         (Some(count), None) => (count, ShardSet::Numbered(count)),
@@ -161,8 +165,10 @@ fn decode(content: &str) -> Result<GroupMap, String> {
     }
     let crashes =
         crashes.map(|(generations, previous, current, latest)| CrashHistory { generations, previous, current, latest });
+    let (last_pause, last_resume) = paused.unwrap_or_default();
 
-    let map = GroupMap { revision, set, shards, members, crashes, saves, bytes: content.len() };
+    let map =
+        GroupMap { revision, set, shards, members, crashes, saves, last_pause, last_resume, bytes: content.len() };
     let mut owners = map.shards.chunk_by(PartialEq::eq).filter_map(|equal| equal[0].owner);
     if owners.any(|slot| map.member_index(slot).is_none()) {
         return Err("an owner is not a member".into());
@@ -279,7 +285,7 @@ mod tests {
             let shards = runs.concat();
             let set = ShardSet::Numbered(shards.len());
             let crashes = Some(CrashHistory { generations: 1, previous: 2, current: 3, latest: 4 });
-            let map = GroupMap { shards, crashes, ..worst_case_map(set) };
+            let map = GroupMap { shards, crashes, last_pause: 5, last_resume: 6, ..worst_case_map(set) };
 
             let decoded = decode(&encode(&map)).unwrap();
             prop_assert_eq!(GroupMap { bytes: 0, ..decoded }, map);

@@ -205,6 +205,10 @@ pub(crate) struct GroupMap {
     /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails
     /// before its first save that saves are expected. A stored map may lack the flag.
     pub(crate) saves: bool,
+    /// The revision in which an operator last paused a shard. It is 0 if the stored map lacks it.
+    pub(crate) last_pause: u64,
+    /// Like `last_pause`, for a resume.
+    pub(crate) last_resume: u64,
     /// The size of the encoded map, which determines how many capacity units a request consumes.
     pub(crate) bytes: usize,
 }
@@ -237,7 +241,17 @@ impl GroupMap {
             ShardSet::Named(names) => names.len(),
         };
         let shards = vec![ShardEntry::default(); shards];
-        Self { revision: 0, set, shards, members: Vec::new(), crashes: None, saves: false, bytes: 0 }
+        Self {
+            revision: 0,
+            set,
+            shards,
+            members: Vec::new(),
+            crashes: None,
+            saves: false,
+            last_pause: 0,
+            last_resume: 0,
+            bytes: 0,
+        }
     }
 
     /// Returns a copy with the next revision, for the caller to change and write (G1).

@@ -169,6 +169,11 @@ impl LockRecord {
         self.instructions.as_ref()?.pause.as_ref()
     }
 
+    /// How many times the record has been paused, including a pause that is in force.
+    pub fn pause_count(&self) -> u64 {
+        self.instructions.as_ref().map_or(0, |instructions| instructions.pauses)
+    }
+
     /// When the holder acquired the lock, by the wall clock of its machine. Meant for people, not for decisions.
     pub fn acquired_at(&self) -> Option<&str> {
         self.acquired_at.as_deref()

@@ -61,6 +61,12 @@ pub(super) async fn operates_jobs() -> Faults {
     assert!(operator.resume("sweep").await.unwrap());
     assert_eq!(operator.end_pauses("sweep").await.unwrap(), [""; 0]);
 
+    let pause = operator.once(7).try_pause("sweep", "ops", "a test").await.unwrap();
+    operator.trigger("sweep").await.unwrap();
+    let runs = Vec::from_iter(operator.job("sweep").await.unwrap().unwrap().last_trigger);
+    operator.cancel_runs("sweep", &runs).await.unwrap();
+    operator.end_pause_since("sweep", pause.since).await.unwrap();
+
     // The command `jobs list` also reads the election's record, to report whether there is a leader.
     assert_matches!(locks.get("nightly-billing").await, Ok(Some(_)));
     faults

@@ -36,6 +36,12 @@ fn rows() -> Vec<Row<Action>> {
         call(TryPause).meanwhile(&[Resume]).returns("true").stores("no request"),
         call(Resume).after(&[Pause]).returns("true").stores("no request"),
         call(Resume).after(&[Pause]).meanwhile(&[Pause]).returns("true").stores("paused by bob"),
+        call(EndPause).after(&[Pause]).returns("()").stores("no request"),
+        call(EndPause).after(&[Pause]).meanwhile(&[Pause]).returns("()").stores("paused by bob"),
+        call(TriggerOnce).returns("an id").stores("1 triggered"),
+        call(TriggerOnce).meanwhile(&[Trigger]).returns("an id").stores("2 triggered"),
+        call(CancelRuns).after(&[Trigger]).returns("1 withdrawn").stores("no request"),
+        call(CancelRuns).after(&[Trigger]).meanwhile(&[Trigger]).returns("1 withdrawn").stores("1 triggered"),
     ]
 }
 
@@ -49,6 +55,9 @@ enum Action {
     Pause,
     TryPause,
     Resume,
+    EndPause,
+    TriggerOnce,
+    CancelRuns,
 }
 
 /// The schedule of the election `e`, with the job `j`. Its leader has stopped, so all requests stay in the control record.
@@ -80,6 +89,15 @@ impl Subject for Jobs {
             Pause => admin.pause("j", client.owner(), "a test").await.map(debug),
             TryPause => admin.try_pause("j", client.owner(), "a test").await.map(|pause| debug(pause.is_own)),
             Resume => admin.resume("j").await.map(debug),
+            EndPause => {
+                let pause = admin.job("j").await?.unwrap().paused.unwrap();
+                admin.end_pause_since("j", pause.since).await.map(debug)
+            }
+            TriggerOnce => admin.once(7).trigger("j").await.map(|_| "an id".to_owned()),
+            CancelRuns => {
+                let runs = Vec::from_iter(admin.job("j").await?.unwrap().last_trigger);
+                Ok(format!("{} withdrawn", admin.cancel_runs("j", &runs).await?.withdrawn.len()))
+            }
         }
     }
 

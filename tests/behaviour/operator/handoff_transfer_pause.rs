@@ -537,6 +537,23 @@ async fn candidate_in_backoff_after_failed_work_declines_nomination() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn request_for_one_count_of_pauses_spares_a_later_pause_and_its_resume() {
+    let replicas = Replicas::start(2).await;
+    let (client, operator) = replicas.operator().await;
+    let before_pauses = operator.clone().only_pause_count(0);
+    let in_first_pause = operator.clone().only_pause_count(1);
+    assert_eq!(before_pauses.pause("e").await.unwrap().pause_count(), 1);
+    in_first_pause.resume("e").await.unwrap();
+
+    assert_eq!(kind(before_pauses.pause("e").await), ErrorKind::Refused);
+    client.operator("bob").pause("e").await.unwrap();
+    assert_eq!(kind(in_first_pause.resume("e").await), ErrorKind::Refused);
+
+    let record = before_pauses.pause("e").await.unwrap();
+    assert_eq!(record.pause().unwrap().by, "bob");
+}
+
+#[tokio::test(start_paused = true)]
 async fn request_for_one_term_spares_the_next_one() {
     let replicas = Replicas::start(2).await;
     let (client, operator) = replicas.operator().await;

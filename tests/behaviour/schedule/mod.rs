@@ -22,6 +22,7 @@ mod renames;
 mod repeated_requests;
 mod replaced_runs;
 mod restored;
+mod seen_state;
 mod stepping_in;
 mod stop_checks;
 mod stopped_runs;

@@ -52,6 +52,44 @@ async fn named_shards_are_added_and_removed_without_restarting_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_as_of_a_revision_spares_a_later_pause() {
+    let fleet = Fleet::new().await;
+    let [_one] = fleet.members(3).await;
+    let admin = fleet.admin();
+    let before_pause = admin.as_of(admin.map().await.unwrap().revision());
+    before_pause.pause(["1"]).await.unwrap();
+    let in_first_pause = admin.as_of(admin.map().await.unwrap().revision());
+
+    admin.resume(["1"]).await.unwrap();
+    assert_eq!(kind(before_pause.pause(["1"]).await), ErrorKind::Refused);
+    admin.pause(["1"]).await.unwrap();
+    assert_eq!(fleet.shares().await, [2]);
+
+    assert_eq!(kind(in_first_pause.resume(["1"]).await), ErrorKind::Refused);
+    assert_eq!(kind(in_first_pause.set_checkpoint("1", "7").await), ErrorKind::Refused);
+    assert_eq!(kind(in_first_pause.set_count(4).await), ErrorKind::Refused);
+    assert_eq!(admin.map().await.unwrap().shard("1").unwrap().state, ShardState::Paused);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_as_of_a_revision_is_not_held_up_by_members_or_by_changes_of_its_own_kind() {
+    let fleet = Fleet::new().await;
+    let [_one] = fleet.members(4).await;
+    let admin = fleet.admin();
+    let before_pauses = admin.as_of(admin.map().await.unwrap().revision());
+    before_pauses.pause(["1"]).await.unwrap();
+    before_pauses.pause(["2"]).await.unwrap();
+    let in_pauses = admin.as_of(admin.map().await.unwrap().revision());
+    fleet.start(|member| member.count(4)).await;
+    assert_eq!(fleet.shares().await, [1, 1]);
+
+    in_pauses.resume(["1"]).await.unwrap();
+    in_pauses.resume(["2"]).await.unwrap();
+
+    assert_eq!(fleet.shares().await, [2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn paused_shard_stays_stopped_through_a_restart() {
     let fleet = Fleet::new().await;
     let [one] = fleet.members(3).await;
