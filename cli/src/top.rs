@@ -3,6 +3,7 @@
 mod draw;
 mod elections_screen;
 mod jobs_screen;
+mod marks;
 mod navigation_keys;
 mod shard_groups;
 #[cfg(test)]

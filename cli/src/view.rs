@@ -2,11 +2,12 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which elections are there? | [`table`] and [`scan`], or the electors of this process |
+//! | Which elections are there? | [`table`], [`scan`] and [`discovery`], or the electors of this process |
 //! | What is kept for each election? | [`tracked_election`] |
 //! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`] |
+//! | When is a state unknown? | [`read_progress`] |
 //! | Is the leader alive? | [`liveness`] |
-//! | Who leads, and what is wrong? | [`snapshot`], [`record`], [`problem`], [`failed_terms`], [`headline`] |
+//! | Who leads, and what is wrong? | [`snapshot`], [`record`], [`problem`], [`failed_terms`], [`headline`], [`mark`] |
 //! | Which changes of leader does `watch` print? | [`leader_changes`] |
 //! | Which terms came before? | [`terms`], [`observed_history`], [`polled_term`] |
 //! | Who owns which shard? | [`groups`] |
@@ -15,6 +16,7 @@
 //! | Is a name both an election and a shard group? | [`same_name`] |
 //! | What is the outcome of an operator's request? | [`requests`] |
 
+mod discovery;
 pub(crate) mod failed_terms;
 pub(crate) mod groups;
 mod headline;
@@ -22,12 +24,14 @@ pub(crate) mod job;
 pub(crate) mod leader_changes;
 mod lease;
 pub(crate) mod liveness;
+mod mark;
 pub(crate) mod non_election_names;
 mod observed_history;
 mod polled_term;
 pub(crate) mod problem;
 mod process_title;
 mod read_cache;
+mod read_progress;
 mod read_schedule;
 pub(crate) mod record;
 pub(crate) mod requests;
@@ -47,7 +51,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Elector, Error, Key, LockClient, Transition};
+use dynamo_elector::{Elector, Error, Key, LockClient, LockRecord, Transition};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use tokio::sync::watch;
@@ -55,10 +59,12 @@ use tokio::time::{MissedTickBehavior, interval};
 
 pub(crate) use headline::headline;
 pub(crate) use lease::{RemainingLease, Renewal};
+pub(crate) use mark::Mark;
 use read_cache::{MAX_TERMS_AGE, READ_TIMEOUT};
+pub(crate) use read_progress::{ReadFailure, read_once};
 pub(crate) use requests::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest, default_operator_name};
 use requests::{RequestSubject, RequestTracker};
-pub(crate) use snapshot::{ElectionSnapshot, ElectionState};
+pub(crate) use snapshot::ElectionSnapshot;
 pub(crate) use table::{TableOptions, TableView};
 pub(crate) use terms::{Term, TermEnd};
 use tracked_election::{StatusSource, TrackedElection};
@@ -81,10 +87,9 @@ pub(crate) struct View {
     pub(crate) schedules: schedules::TrackedSchedules,
     pub(crate) locks: LockClient,
     pub(crate) requests: RequestTracker,
-    /// Why the last scan of the table failed.
-    scan_error: Mutex<Option<String>>,
-    /// The read units that the last successful scan consumed, and the delay until the next scan.
-    scan_cost: Mutex<Option<(f64, Duration)>>,
+    pub(crate) discovery: discovery::Discovery,
+    /// Set while none of the records that `ui` or `top` polls can be read.
+    failure_of_all_reads: Mutex<Option<ReadFailure>>,
     /// A counter that is incremented with each change that must be displayed immediately.
     changed: watch::Sender<u64>,
 }
@@ -99,8 +104,8 @@ impl View {
             schedules: schedules::TrackedSchedules::new(changed.clone()),
             locks: locks.clone(),
             requests: RequestTracker::new(changed.clone()),
-            scan_error: Mutex::default(),
-            scan_cost: Mutex::default(),
+            discovery: discovery::Discovery::default(),
+            failure_of_all_reads: Mutex::default(),
             changed,
         })
     }
@@ -139,15 +144,16 @@ impl View {
 
     /// Snapshots of all elections, sorted by name.
     pub(crate) fn elections(&self) -> Vec<ElectionSnapshot> {
-        self.all_tracked().iter().map(|election| self.snapshot(election)).collect()
+        let is_table_unreadable = self.error().is_some();
+        self.all_tracked().iter().map(|election| self.snapshot(election, is_table_unreadable)).collect()
     }
 
     pub(crate) fn election(&self, name: &str) -> Option<ElectionSnapshot> {
-        self.tracked(name).map(|election| self.snapshot(&election))
+        self.tracked(name).map(|election| self.snapshot(&election, self.error().is_some()))
     }
 
-    fn snapshot(&self, election: &TrackedElection) -> ElectionSnapshot {
-        let mut snapshot = ElectionSnapshot::new(election);
+    fn snapshot(&self, election: &TrackedElection, is_table_unreadable: bool) -> ElectionSnapshot {
+        let mut snapshot = ElectionSnapshot::new(election, is_table_unreadable);
         snapshot.job_trouble = self.schedules.trouble(&snapshot);
         if self.groups.has_owners(&snapshot.name) {
             snapshot.apply_working_group();
@@ -184,14 +190,18 @@ impl View {
             schedule.start_read_if_due();
         }
 
-        if matches!(election.source, StatusSource::Table { .. }) {
-            let view = Arc::clone(self);
-            let reads = tokio::spawn(async move {
-                view.read_record_if_due(&election).await;
-                view.read_terms_if_due(&election).await;
+        if let StatusSource::Table { read_lock, .. } = &election.source {
+            // If the table is slow, the task keeps running after the wait, and announces its results as a change.
+            let (view, read) = (Arc::clone(self), Arc::clone(&election));
+            let task = tokio::spawn(async move {
+                view.read_record_if_due(&read).await;
+                view.read_terms_if_due(&read).await;
             });
-            // If the table is slow, the task keeps running after the timeout, and announces its results as a change.
-            _ = tokio::time::timeout(READ_TIMEOUT, reads).await;
+            let until_read = async {
+                _ = task.await;
+                drop(read_lock.lock().await);
+            };
+            election.cache.record_progress().wait_for_page(until_read).await;
             return;
         }
 
@@ -226,23 +236,20 @@ impl View {
 
     /// The latest heartbeats and lost leases of an election, oldest first.
     pub(crate) fn renewals(&self, name: &str) -> Vec<Renewal> {
-        let heartbeats = self.tracked(name).map(|election| election.history().renewals()).unwrap_or_default();
-        lease::with_losses(heartbeats, &self.terms(name))
+        let Some(election) = self.tracked(name) else { return Vec::new() };
+        let heartbeats = election.history().renewals();
+        lease::with_losses(heartbeats, &election.terms(), election.lease())
     }
 
-    /// Why the last scan of the table failed. The list of elections may then be out of date.
-    pub(crate) fn error(&self) -> Option<String> {
-        self.scan_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Why the table can't be read. The lists may then be incomplete, and the records that are not polled are unknown.
+    pub(crate) fn error(&self) -> Option<ReadFailure> {
+        let of_reads = self.failure_of_all_reads.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.discovery.progress.failure().or(of_reads)
     }
 
-    /// A sentence that says how often the table is scanned, and what that costs. `None` if the table is not scanned.
-    pub(crate) fn scan_text(&self) -> Option<String> {
-        let (units, delay) = (*self.scan_cost.lock().unwrap_or_else(PoisonError::into_inner))?;
-        let per_day = units * 86_400.0 / delay.as_secs_f64();
-        let period = crate::output::format_duration(delay);
-        Some(format!(
-            "New names and free locks are checked by a table scan every {period} ({per_day:.0} read units per day)."
-        ))
+    /// Whether the table, a schedule or a group can't be read.
+    pub(crate) fn has_failing_read(&self) -> bool {
+        self.error().is_some() || self.schedules.has_failing_read() || self.groups.has_failing_read()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
@@ -253,6 +260,11 @@ impl View {
     pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
         let record = self.locks.get(self.key(name)).await?;
         Ok(record.map(|record| !record.is_released()))
+    }
+
+    /// Reads an election's record, without the cache.
+    pub(crate) async fn read_record(&self, name: &str) -> Result<Option<LockRecord>, ReadFailure> {
+        read_once(self.locks.get(self.key(name))).await
     }
 
     /// Starts an operator's request in the background. The election need not be one that this view tracks.

@@ -7,6 +7,7 @@ use clap::Args;
 use crate::connect::StoreOptions;
 use crate::http::{BoundServer, ListenAddress};
 use crate::output::LogWriter;
+use crate::output::warn;
 use crate::view::{TableOptions, TableView};
 
 #[derive(Debug, Args)]
@@ -27,6 +28,9 @@ pub(crate) async fn run(store: &StoreOptions, options: UiOptions) -> anyhow::Res
     LogWriter::start()?;
     let listener = BoundServer::bind(&options.listen, options.api_token_file).await?;
     let table = TableView::new(store, &options.table).await?;
+    if let Some(error) = table.view().error() {
+        warn(format_args!("the table can't be read yet: {error}"));
+    }
     let server = listener.serve_pages(&table.view());
 
     tokio::select! {

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 use super::api_state::MAX_SUBSCRIBERS;
 use super::authorization::check_host_on_loopback;
 use super::listener::{Listener, Peer, PeerStream};
-use super::request::ApiError;
+use super::request::{ApiError, KeptInHistory};
 
 /// The API's event streams and long polls can take only half of the connections, which leaves room for health probes.
 const MAX_CONNECTIONS: usize = 2 * MAX_SUBSCRIBERS;
@@ -149,7 +149,9 @@ async fn respond(routes: Router, peer: Peer, mut request: Request<Body>) -> Resp
         response.headers_mut().remove(header::CONTENT_LENGTH);
         response.headers_mut().entry(header::ALLOW).or_insert(HeaderValue::from_static("GET,HEAD,OPTIONS"));
     }
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let is_kept = response.extensions().get::<KeptInHistory>().is_some();
+    let caching = if is_kept { "private, max-age=0, must-revalidate" } else { "no-store" };
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }

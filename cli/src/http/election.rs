@@ -1,6 +1,7 @@
 //! An election that the server reports on: its status document, its health, and the pauses of this process.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(crate) struct ServedElection {
     drain: Option<Duration>,
     pub(super) has_jobs: bool,
     pause_causes: Arc<Mutex<BTreeSet<PauseCause>>>,
+    /// How many times an operator has taken this process out of the election.
+    take_outs: Arc<AtomicU64>,
 }
 
 /// Why this process has stopped campaigning. The process resumes only when all causes have ended.
@@ -87,6 +90,7 @@ impl ServedElection {
             drain: None,
             has_jobs: false,
             pause_causes: Arc::default(),
+            take_outs: Arc::default(),
         }
     }
 
@@ -101,7 +105,10 @@ impl ServedElection {
     pub(crate) fn set_paused(&self, cause: PauseCause, is_paused: bool) {
         let mut causes = self.pause_causes();
         if is_paused {
-            causes.insert(cause);
+            let is_new = causes.insert(cause);
+            if is_new && cause == PauseCause::Operator {
+                self.take_outs.fetch_add(1, Ordering::Relaxed);
+            }
         } else {
             causes.remove(&cause);
         }
@@ -112,6 +119,11 @@ impl ServedElection {
             // The first poll of the future begins the pause, and dropping the future does not cancel the pause.
             self.elector.pause().now_or_never();
         }
+    }
+
+    /// Identifies this process, and the last time that an operator took it out of the election.
+    pub(super) fn take_out_id(&self) -> String {
+        format!("{} {}", self.take_outs.load(Ordering::Relaxed), self.owner)
     }
 
     fn pause_causes(&self) -> MutexGuard<'_, BTreeSet<PauseCause>> {

@@ -83,7 +83,8 @@ async fn submit_request(
     let name = query.get("name").ok_or(bad_request("name the election: add ?name="))?;
     let by = query.get("by").ok_or(bad_request("the operator's name is missing: add &by="))?.to_owned();
     let needs_leader = change.needs_leader();
-    let order = ElectionRequest { change, by, reason: query.get("reason").map(str::to_owned), term: None };
+    let reason = query.get("reason").map(str::to_owned);
+    let order = ElectionRequest { change, by, reason, term: None, pause_count: None };
 
     // The election must exist, and some actions also need a leader.
     let Ok(has_leader) = timeout(RECORD_READ_TIMEOUT, api.view.is_led(name)).await else {

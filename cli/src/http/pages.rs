@@ -9,6 +9,8 @@
 //! | Who owns which shard, and how old is its checkpoint? | [`shard_groups`], [`shard`] |
 //! | What is the state of the scheduled jobs? | [`jobs`] |
 //! | How does an operator make changes? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
+//! | Why does a form act only once? | [`sent_forms`] |
+//! | How does a user find a name? | [`search`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
 
@@ -22,6 +24,8 @@ mod layout;
 mod live_updates;
 mod overview;
 mod page_state;
+mod search;
+mod sent_forms;
 mod shard;
 mod shard_actions;
 mod shard_groups;
@@ -41,6 +45,7 @@ use super::api_state::ApiState;
 use super::authorization::Authorizer;
 use crate::view::View;
 use page_state::{ErrorPage, PageState};
+use sent_forms::SentForms;
 
 /// The maximum number of open pages that get live updates. Further pages fall back to polling.
 const MAX_LIVE_PAGES: usize = 64;
@@ -57,7 +62,8 @@ pub(super) fn routes(
 ) -> Router {
     let has_election_api = api.is_some();
     let stream_permits = Arc::new(Semaphore::new(MAX_LIVE_PAGES));
-    let pages = Arc::new(PageState { view: Arc::clone(view), authorizer, api, stream_permits, closing });
+    let sent_forms = SentForms::default();
+    let pages = Arc::new(PageState { view: Arc::clone(view), authorizer, api, sent_forms, stream_permits, closing });
 
     let routes = Router::new()
         .route("/ui", get(async || Redirect::permanent("ui/")))
@@ -65,11 +71,11 @@ pub(super) fn routes(
         .route("/ui/election", get(election::page))
         .route("/ui/shards", get(shard_groups::page))
         .route("/ui/shard", get(shard::page))
-        .route("/ui/operate-shards", get(shard_actions::form).post(shard_actions::submit))
-        .route("/ui/operate", get(election_actions::form).post(election_actions::submit))
+        .route("/ui/operate-shards", get(shard_actions::form).merge(forms::receiver(shard_actions::act)))
+        .route("/ui/operate", get(election_actions::form).merge(forms::receiver(election_actions::act)))
         .route("/ui/jobs", get(jobs::list_page))
         .route("/ui/job", get(jobs::job_page))
-        .route("/ui/operate-job", get(job_actions::form).post(job_actions::submit))
+        .route("/ui/operate-job", get(job_actions::form).merge(forms::receiver(job_actions::act)))
         .route("/ui/events", get(live_updates::events))
         .route("/ui/live.js", static_file("text/javascript; charset=utf-8", include_str!("pages/live.js")))
         .route("/ui/style.css", static_file("text/css; charset=utf-8", include_str!("pages/style.css")))
@@ -79,7 +85,7 @@ pub(super) fn routes(
     let routes = if has_election_api {
         routes
     } else {
-        let not_found = async || ErrorPage(StatusCode::NOT_FOUND, "There is no such page.".to_owned());
+        let not_found = async || ErrorPage::new(StatusCode::NOT_FOUND, "there is no such page");
         routes.route("/", get(async || Redirect::temporary("ui/"))).fallback(not_found)
     };
     routes.layer(axum::middleware::map_response(add_security_headers)).with_state(pages)

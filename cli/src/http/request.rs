@@ -37,6 +37,10 @@ impl<S: Sync> FromRequestParts<S> for QueryParams {
     }
 }
 
+/// Marks a response that a browser may show again after Back, without asking the server. No other response is cached.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeptInHistory;
+
 /// The status and the message of an error response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ApiError(pub(super) StatusCode, pub(super) &'static str);

@@ -1,5 +1,4 @@
-//! Draws the elections screen. Healthy, paused, idle and unhealthy elections have different symbols, so that the screen
-//! is readable without colours.
+//! Draws the elections screen.
 
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Layout, Rect};
@@ -11,8 +10,9 @@ use ratatui::widgets::{
 };
 
 use super::elections_screen::ElectionsScreen;
+use super::marks;
 use crate::output::{ago, escape, format_live_duration};
-use crate::view::{ElectionChange, ElectionSnapshot, ElectionState, RemainingLease, Term, groups, headline};
+use crate::view::{ElectionChange, ElectionSnapshot, RemainingLease, Term, groups, headline};
 
 /// The height of the details pane below the table.
 const DETAILS_HEIGHT: u16 = 9;
@@ -71,7 +71,7 @@ fn title(screen: &ElectionsScreen, width: u16) -> Paragraph<'static> {
         || screen.groups.iter().any(|(_, reading)| groups::problem(reading).is_some());
     let style = if has_trouble { error_style() } else { Style::new().bold() };
     let text = match &screen.error {
-        Some(error) => format!("New elections may be missing: {error}"),
+        Some(error) => format!("The table can't be read: {error}"),
         None => headline(&screen.elections, &screen.groups),
     };
     let text = Span::styled(escape(&text), style);
@@ -118,20 +118,10 @@ fn token_width(elections: &[ElectionSnapshot]) -> u16 {
 }
 
 fn row(election: &ElectionSnapshot, is_wide: bool) -> Row<'static> {
-    let (sign, style) = match election.state {
-        _ if election.job_trouble.is_some() => ("▲", error_style()),
-        ElectionState::Paused => ("‖", warning_style()),
-        ElectionState::Led if election.pause.is_some() => ("‖", warning_style()),
-        ElectionState::Led => ("●", Style::new().fg(Color::Green)),
-        ElectionState::Free | ElectionState::Starting => ("○", Style::new().dim()),
-        ElectionState::AtRisk
-        | ElectionState::NoLeader
-        | ElectionState::Failing
-        | ElectionState::Unknown
-        | ElectionState::Damaged => ("▲", error_style()),
-    };
+    let sign = marks::symbol(election.mark());
+    let style = sign.style;
     let kind = if election.is_lock { " lock" } else { "" };
-    let name = Line::from(vec![Span::styled(sign, style), " ".into(), escape(&election.name).into(), kind.dim()]);
+    let name = Line::from(vec![sign, " ".into(), escape(&election.name).into(), kind.dim()]);
     let leader = match election.leader_title() {
         Some(leader) => Span::raw(escape(&leader)),
         None => Span::styled(election.without_leader(), style),

@@ -40,7 +40,7 @@ impl SortOrder {
     }
 
     fn compare(self, one: &ElectionSnapshot, other: &ElectionSnapshot) -> Ordering {
-        let by_state = |election: &ElectionSnapshot| (!election.is_trouble(), election.is_idle());
+        let by_state = |election: &ElectionSnapshot| (election.is_idle(), !election.is_trouble());
         let by_lease = |election: &ElectionSnapshot| (election.lease.is_none(), election.lease.map(|lease| lease.left));
         let ordering = match self {
             Self::State => by_state(one).cmp(&by_state(other)),
@@ -99,7 +99,8 @@ impl ElectionsScreen {
         self.elections.sort_by(|one, other| self.sort.compare(one, other));
         self.groups = self.view.groups.latest();
         self.view.groups.refresh_due();
-        self.error = self.view.error();
+        self.error = self.view.error().map(|error| error.to_string());
+        self.view.discovery.look();
         self.view.schedules.refresh_due();
 
         self.select(self.selected_row());
@@ -200,7 +201,8 @@ impl ElectionsScreen {
         }
 
         let term = election.leader.as_ref().and_then(|leader| leader.fencing_token);
-        let request = ElectionRequest { change, by: default_operator_name(), reason: None, term };
+        let pause_count = election.pause_count;
+        let request = ElectionRequest { change, by: default_operator_name(), reason: None, term, pause_count };
         self.unconfirmed = Some((election.name.clone(), request));
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dynamo_elector::ErrorKind;
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -10,11 +11,12 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Table, TableState, Wrap};
 use tokio::sync::watch;
 
+use super::marks;
 use super::navigation_keys::row_after_key;
 use crate::output::{escape, format_duration};
-use crate::view::job::{JobHealth, JobView, RunView};
-use crate::view::requests::job::JobAction;
-use crate::view::requests::{RequestOutcome, RequestWait};
+use crate::view::job::{JobView, RunView};
+use crate::view::requests::job::{JobAction, SeenJob};
+use crate::view::requests::{OutcomeKind, RequestOutcome, RequestWait};
 use crate::view::schedules::TrackedSchedule;
 use crate::view::{ElectionSnapshot, default_operator_name};
 
@@ -30,8 +32,8 @@ pub(super) struct JobsScreen {
     schedule: Arc<TrackedSchedule>,
     /// The name of the selected job. Unlike a row number, it still selects the same job after the order has changed.
     selected: Option<String>,
-    /// The action that waits for the user's confirmation with `y`, and the name of its job.
-    unconfirmed: Option<(JobAction, String)>,
+    /// The action that waits for the user's confirmation with `y`, the name of its job, and what the user saw of it.
+    unconfirmed: Option<(JobAction, String, SeenJob)>,
     /// The progress or result of the last confirmed action, which its background task updates.
     outcome: watch::Sender<Option<RequestOutcome>>,
 }
@@ -48,9 +50,9 @@ impl JobsScreen {
     /// Handles a key press. Returns `false` if this screen has no use for the key, so that the caller can handle it.
     pub(super) fn press(&mut self, key: KeyCode) -> bool {
         self.outcome.send_replace(None);
-        if let Some((action, job)) = self.unconfirmed.take() {
+        if let Some((action, job, seen)) = self.unconfirmed.take() {
             if matches!(key, KeyCode::Char('y' | 'Y')) {
-                self.send_request(action, job);
+                self.send_request(action, job, seen);
             }
             return true;
         }
@@ -75,13 +77,13 @@ impl JobsScreen {
             if let Some(action) = action
                 && action.applies_to(job.status)
             {
-                self.unconfirmed = Some((action, job.status.name.clone()));
+                self.unconfirmed = Some((action, job.status.name.clone(), SeenJob::new(job.status)));
             }
         }
         true
     }
 
-    fn send_request(&self, action: JobAction, job: String) {
+    fn send_request(&self, action: JobAction, job: String, seen: SeenJob) {
         let schedule = Arc::clone(&self.schedule);
         let shown = self.outcome.clone();
         let name = job.clone();
@@ -91,8 +93,11 @@ impl JobsScreen {
         };
 
         tokio::spawn(async move {
-            let result = match schedule.send_request(action, &job, &default_operator_name(), "").await {
+            let result = match schedule.send_request(action, &job, &default_operator_name(), "", &seen).await {
                 Ok(mut request) => request.outcome(RequestWait::in_background(show.clone())).await,
+                Err(error) if error.kind() == ErrorKind::Refused => {
+                    Ok(RequestOutcome::new(OutcomeKind::Refused, error.to_string()))
+                }
                 Err(error) => Err(error.into()),
             };
             show(result.unwrap_or_else(|error| RequestOutcome::failed(&error)));
@@ -131,7 +136,7 @@ impl JobsScreen {
 
     fn footer(&self) -> Line<'static> {
         match (&self.unconfirmed, &*self.outcome.borrow()) {
-            (Some((action, job)), _) => {
+            (Some((action, job, _)), _) => {
                 let what = match action {
                     JobAction::Trigger => "Trigger",
                     JobAction::Pause => "Pause",
@@ -152,18 +157,7 @@ impl JobsScreen {
 }
 
 fn cells(job: JobView<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
-    let sign = match job.health() {
-        JobHealth::Damaged
-        | JobHealth::Stalled
-        | JobHealth::Silenced
-        | JobHealth::Overdue
-        | JobHealth::Failing
-        | JobHealth::Behind => "▲ ".red().bold(),
-        JobHealth::Paused => "‖ ".yellow().bold(),
-        JobHealth::Healthy => "● ".green(),
-        JobHealth::Removed => "○ ".dim(),
-    };
-    let name = Line::from(vec![sign, escape(&job.status.name).into()]);
+    let name = Line::from(vec![marks::symbol(job.mark()), " ".into(), escape(&job.status.name).into()]);
     [name, job.next().into(), job.last_run().into(), escape(&job.report()).into()].into_iter()
 }
 

@@ -5,8 +5,9 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 
+use super::marks;
 use crate::output::escape;
-use crate::view::groups::{Group, GroupReadResult, problem};
+use crate::view::groups::{Group, GroupReadResult, mark, problem};
 
 const BAR_WIDTH: usize = 20;
 
@@ -51,11 +52,7 @@ fn group_lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line
 
     let mut lines = vec![Line::from("  SHARDS").dim()];
     for (name, reading) in groups {
-        let sign = match reading {
-            _ if problem(reading).is_some() => "▲".red().bold(),
-            Ok(group) if group.names("paused").is_some() => "‖".yellow().bold(),
-            _ => "●".green(),
-        };
+        let sign = marks::symbol(mark(reading));
         let summary = reading.as_deref().map(Group::summary).unwrap_or_default();
         let mut title = Line::from(vec![sign, format!(" {}  {summary} ", escape(name)).into()]);
         if !has_bars && let Ok(group) = reading {

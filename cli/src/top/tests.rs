@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynamo_elector::schedule::{Job, Schedule};
+use dynamo_elector::schedule::{Job, Schedule, ScheduleAdmin};
 use dynamo_elector::shards::{Shard, Shards};
+use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, Embedded, EndReason, LockClient, ReleaseOutcome};
 use futures::FutureExt;
 use ratatui::Terminal;
@@ -282,4 +283,53 @@ async fn jobs_are_shown_triggered_and_paused() {
     type_keys(screen, "ry");
     press(screen, KeyCode::Esc);
     wait_for_text(screen, "Jobs of e need attention").await;
+}
+
+/// Starts a leader of the job `bill`, and opens the jobs screen of a view that reads the jobs through `faults`.
+async fn open_jobs_screen(faults: &Faults) -> (ElectionsScreen, ScheduleAdmin, impl Sized + use<>) {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
+    let reader = LockClient::builder(&engine.client_with_faults(faults), "locks").share_http_client(true);
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let schedule =
+        Schedule::builder(&elector).job(Job::cron("bill", "0 0 0 1 1 * 2199").at_most_once(), async |_| Ok(()));
+    let (view, follower) = View::of_process(&locks, vec![elector]);
+    view.schedules.set(&reader.build().await.unwrap(), [("e".to_owned(), "e".into())]);
+    let running = (tokio::spawn(follower), schedule.build().unwrap().start().unwrap());
+
+    let mut screen = ElectionsScreen::new(view);
+    wait_for_text(&mut screen, "1 job. Press Enter").await;
+    screen.press(KeyEvent::from(KeyCode::Enter));
+    wait_for_text(&mut screen, "● bill").await;
+    (screen, ScheduleAdmin::new(&locks, "e").unwrap(), running)
+}
+
+#[tokio::test]
+async fn jobs_are_unknown_while_they_cannot_be_read() {
+    let faults = Faults::none();
+    let (mut screen, _admin, _running) = open_jobs_screen(&faults).await;
+
+    faults.set(|_| Fault::LoseRequest);
+    wait_for_text(&mut screen, "? bill").await;
+    let text = render(&mut screen, 120, 30);
+    let row = text.lines().find(|line| line.contains("? bill")).unwrap();
+    assert_eq!(row.matches("unknown").count(), 2, "the next and the last run: {row}");
+
+    faults.set(|_| Fault::Deliver);
+    wait_for_text(&mut screen, "● bill").await;
+}
+
+#[tokio::test]
+async fn confirmation_of_a_resume_spares_a_later_pause() {
+    let (mut screen, admin, _running) = open_jobs_screen(&Faults::none()).await;
+    admin.pause("bill", "alice", "").await.unwrap();
+    wait_for_text(&mut screen, "‖ bill").await;
+    screen.press(KeyEvent::from(KeyCode::Char('r')));
+    admin.resume("bill").await.unwrap();
+    admin.pause("bill", "bob", "").await.unwrap();
+
+    screen.press(KeyEvent::from(KeyCode::Char('y')));
+
+    wait_for_text(&mut screen, "Refused: bill: bob has paused").await;
+    assert_eq!(admin.job("bill").await.unwrap().unwrap().paused.unwrap().by, "bob");
 }

@@ -15,7 +15,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::liveness::{Liveness, RecordRead, WatchPolicy};
+use super::mark::Mark;
 use super::problem::Problem;
+use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress};
 pub(crate) use group::{Group, Member, Shard};
 
 /// How long the cached state of a group is used. Each refresh reads the map and the records of all members.
@@ -41,6 +43,7 @@ struct TrackedGroup {
     /// The last read of each member's record, by slot. This mutex is held while the group is read.
     slot_reads: tokio::sync::Mutex<BTreeMap<u32, RecordRead>>,
     latest: watch::Sender<Option<(Instant, GroupReadResult)>>,
+    progress: ReadProgress,
 }
 
 impl TrackedGroup {
@@ -72,10 +75,14 @@ impl TrackedGroup {
 
     /// `None` until the group has been read for the first time.
     fn latest_result(&self) -> Option<GroupReadResult> {
+        if let Some(failure) = self.progress.failure() {
+            return Some(Err(unreadable_text(&failure)));
+        }
+
         let (at, result) = self.latest.borrow().clone()?;
         if at.elapsed() > STALE_AFTER && result.is_ok() {
             let ago = crate::output::ago(at.elapsed());
-            return Some(Err(format!("It was last read {ago}, so its state is unknown.")));
+            return Some(Err(format!("It was last read {ago}, so its state is unknown")));
         }
         Some(result)
     }
@@ -89,21 +96,27 @@ impl TrackedGroups {
 
     /// Tracks exactly these groups. A group that is already tracked keeps its cached state.
     pub(crate) fn set(&self, locks: &LockClient, groups: impl IntoIterator<Item = (String, Key)>) {
+        let groups: BTreeMap<_, _> = groups.into_iter().collect();
+        self.lock().retain(|name, _| groups.contains_key(name));
+        self.add(locks, groups);
+    }
+
+    /// Tracks these groups too.
+    pub(super) fn add(&self, locks: &LockClient, groups: impl IntoIterator<Item = (String, Key)>) {
         let mut tracked = self.lock();
-        let mut known = std::mem::take(&mut *tracked);
         for (name, key) in groups {
             let Ok(admin) = ShardAdmin::new(locks, key.clone()) else { continue };
-            let group = known.remove(&name).unwrap_or_else(|| {
+            tracked.entry(name.clone()).or_insert_with(|| {
                 Arc::new(TrackedGroup {
-                    name: name.clone(),
+                    name,
                     key,
                     locks: locks.clone(),
                     admin,
                     slot_reads: tokio::sync::Mutex::default(),
                     latest: watch::Sender::new(None),
+                    progress: ReadProgress::default(),
                 })
             });
-            tracked.insert(name, group);
         }
     }
 
@@ -118,6 +131,10 @@ impl TrackedGroups {
         latest.is_some_and(|result| result.is_ok_and(|group| group.has_owners()))
     }
 
+    pub(super) fn has_failing_read(&self) -> bool {
+        self.lock().values().any(|group| group.progress.failure().is_some())
+    }
+
     pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {
         self.lock().get(name).map(|group| group.admin.clone())
     }
@@ -129,21 +146,36 @@ impl TrackedGroups {
         group.latest.borrow().clone().map(|(_, result)| result)
     }
 
+    /// Like [`read`](Self::read), but does not wait for a read that is overdue.
+    pub(crate) async fn read_for_page(&self, name: &str) -> Option<GroupReadResult> {
+        let group = self.lock().get(name).cloned()?;
+        // The read has its own task, so that it goes on when the page stops waiting.
+        let (this, read) = (self.clone(), Arc::clone(&group));
+        let task = tokio::spawn(async move { this.refresh_unless_busy(&read).await });
+        let until_read = async {
+            _ = task.await;
+            drop(group.slot_reads.lock().await);
+        };
+
+        group.progress.wait_for_page(until_read).await;
+        let no_response = || Err(unreadable_text(&ReadFailure::no_response(Instant::now())));
+        Some(group.latest_result().unwrap_or_else(no_response))
+    }
+
     /// Starts a task that reads each group whose cached state is old. Dropping the handle does not cancel the task.
     pub(crate) fn refresh_due(&self) -> tokio::task::JoinHandle<()> {
         let this = self.clone();
         let groups: Vec<_> = self.lock().values().cloned().collect();
         tokio::spawn(async move {
-            let mut refreshes = Vec::new();
-            for group in &groups {
-                // Skip a group that another task is already reading.
-                if let Ok(mut slot_reads) = group.slot_reads.try_lock() {
-                    let this = &this;
-                    refreshes.push(async move { this.refresh(group, &mut slot_reads).await });
-                }
-            }
-            futures::future::join_all(refreshes).await;
+            futures::future::join_all(groups.iter().map(|group| this.refresh_unless_busy(group))).await;
         })
+    }
+
+    /// Does nothing if another task is already reading the group.
+    async fn refresh_unless_busy(&self, group: &TrackedGroup) {
+        if let Ok(mut slot_reads) = group.slot_reads.try_lock() {
+            self.refresh(group, &mut slot_reads).await;
+        }
     }
 
     async fn refresh(&self, group: &TrackedGroup, slot_reads: &mut BTreeMap<u32, RecordRead>) {
@@ -151,8 +183,12 @@ impl TrackedGroups {
             return;
         }
 
-        let result = group.read(slot_reads).await.map(Arc::new).map_err(|error| error.to_string());
+        let in_flight = group.progress.begin(MAX_READ_TIME);
+        let read = group.read(slot_reads).await.map(Arc::new).map_err(|error| ReadFailure::from(&error));
+        let result = read.clone().map_err(|failure| unreadable_text(&failure));
         let before = group.latest.send_replace(Some((Instant::now(), result.clone())));
+        in_flight.end(read.err());
+
         if before.is_none_or(|(at, before)| before != result || at.elapsed() > STALE_AFTER) {
             self.changed.send_modify(|count| *count += 1);
         }
@@ -209,6 +245,19 @@ fn watch_slots(
         Ok::<_, Error>((slot, read.liveness()))
     };
     slots.into_iter().map(watch_slot).collect()
+}
+
+fn unreadable_text(failure: &ReadFailure) -> String {
+    format!("The group can't be read, so its state is unknown: {failure}")
+}
+
+pub(crate) fn mark(result: &GroupReadResult) -> Mark {
+    match result {
+        Err(_) => Mark::Unknown,
+        Ok(group) if !group.problems.is_empty() => Mark::Problem,
+        Ok(group) if group.names("paused").is_some() => Mark::Paused,
+        Ok(_) => Mark::Healthy,
+    }
 }
 
 /// The group's most important problem, or the reason why the group could not be read.

@@ -24,8 +24,8 @@ fn trouble_headline(
     locks: &[&ElectionSnapshot],
     groups: &[(String, GroupReadResult)],
 ) -> Option<String> {
-    let bad_elections = names(elections, |election| election.state.is_trouble());
-    let bad_locks = names(locks, |lock| lock.state.is_trouble());
+    let bad_elections = names(elections, ElectionSnapshot::needs_attention);
+    let bad_locks = names(locks, ElectionSnapshot::needs_attention);
     let bad_schedules = names(elections, |election| election.job_trouble.is_some() && !election.state.is_trouble());
     let bad_groups: Vec<_> =
         groups.iter().filter(|(_, group)| problem(group).is_some()).map(|(name, _)| name).collect();
@@ -85,6 +85,7 @@ fn other_states(all: &[&ElectionSnapshot], word_for_free: &str) -> String {
         (ElectionState::Paused, "paused"),
         (ElectionState::Free, word_for_free),
         (ElectionState::Starting, "not known yet"),
+        (ElectionState::Unknown, "unknown"),
     ];
 
     let mut parts = Vec::new();

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
 
+use super::mark::Mark;
 use crate::output::{ago, format_duration, time_until};
 
 /// A job is overdue when it has been due for longer than this.
@@ -12,6 +13,8 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 /// The overall state of a job. The variants are ordered by urgency, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobHealth {
+    /// The job's record can't be read now.
+    Unknown,
     Damaged,
     /// A leader whose clock was ahead has marked future occurrences as done, so they will not run.
     Stalled,
@@ -33,6 +36,7 @@ impl JobHealth {
 
     pub(crate) fn word(self) -> &'static str {
         match self {
+            Self::Unknown => "unknown",
             Self::Damaged => "damaged",
             Self::Stalled => "stalled",
             Self::Silenced => "silenced",
@@ -47,12 +51,17 @@ impl JobHealth {
 }
 
 #[derive(Debug, Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent facts")]
 pub(crate) struct JobView<'a> {
     pub(crate) status: &'a JobStatus,
+    /// Whether `status` is out of date, because the record can't be read now. Only the job's past is known then.
+    pub(crate) is_unknown: bool,
     /// How long ago the job's record was read. The job may have run since then.
     pub(crate) age: Duration,
     /// Whether it is certain that no process leads the job's election.
     pub(crate) has_no_leader: bool,
+    /// Whether there is no evidence that a process leads, or that none does.
+    pub(crate) is_leader_unknown: bool,
     /// Whether an operator has retired the job's election, so that no run is expected.
     pub(crate) is_retired: bool,
     /// How long ago an operator's pause of the whole election was last in force. Zero while it is. `None` for `jobs list`
@@ -65,11 +74,20 @@ pub(crate) struct JobView<'a> {
 impl<'a> JobView<'a> {
     /// A job of which nothing is known but its record, which was read `age` ago.
     pub(crate) fn new(status: &'a JobStatus, age: Duration) -> Self {
-        Self { status, age, has_no_leader: false, is_retired: false, election_paused_ago: None, term: None }
+        Self {
+            status,
+            is_unknown: false,
+            age,
+            has_no_leader: false,
+            is_leader_unknown: false,
+            is_retired: false,
+            election_paused_ago: None,
+            term: None,
+        }
     }
 
     pub(crate) fn next_due(self) -> Option<SystemTime> {
-        if self.is_retired { None } else { self.status.next }
+        if self.is_retired || self.is_unknown { None } else { self.status.next }
     }
 
     pub(crate) fn overdue(self) -> Option<Duration> {
@@ -136,6 +154,7 @@ impl<'a> JobView<'a> {
 
     pub(crate) fn health(self) -> JobHealth {
         match self.status {
+            _ if self.is_unknown => JobHealth::Unknown,
             _ if self.is_retired => JobHealth::Removed,
             job if job.error.is_some() => JobHealth::Damaged,
             _ if self.pause_warning().is_some() => JobHealth::Silenced,
@@ -149,7 +168,24 @@ impl<'a> JobView<'a> {
         }
     }
 
+    /// A job without a problem of its own is healthy only under a leader, because otherwise it does not start.
+    pub(crate) fn mark(self) -> Mark {
+        match self.health() {
+            JobHealth::Unknown => Mark::Unknown,
+            health if health.is_trouble() => Mark::Problem,
+            JobHealth::Paused => Mark::Paused,
+            JobHealth::Removed => Mark::Idle,
+            _ if self.is_election_paused() => Mark::Paused,
+            _ if self.has_no_leader => Mark::Idle,
+            _ if self.is_leader_unknown => Mark::Unknown,
+            _ => Mark::Healthy,
+        }
+    }
+
     pub(crate) fn next(self) -> String {
+        if self.is_unknown {
+            return "unknown".to_owned();
+        }
         let Some(next) = self.next_due() else { return "-".to_owned() };
         if let Some(obstacle) = self.obstacle() {
             return obstacle.to_owned();
@@ -161,13 +197,14 @@ impl<'a> JobView<'a> {
         }
     }
 
-    /// The job's open and ended runs, newest first.
+    /// The job's open and ended runs, newest first. While the job is unknown, so are its open runs.
     pub(crate) fn runs(self) -> impl Iterator<Item = RunView<'a>> {
         // A run from an earlier term can stay open forever, because a new leader that lacks the job in its crontab
         // never updates the job's record.
         let is_of_earlier_term =
             move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
-        self.status.past.iter().chain(&self.status.open).rev().map(move |status| {
+        let open = if self.is_unknown { &[][..] } else { &self.status.open[..] };
+        self.status.past.iter().chain(open).rev().map(move |status| {
             let state = match status.state {
                 RunState::Running if self.has_no_leader || is_of_earlier_term(status) => RunState::Interrupted,
                 state => state,
@@ -185,6 +222,9 @@ impl<'a> JobView<'a> {
     }
 
     pub(crate) fn last_run(self) -> String {
+        if self.is_unknown {
+            return "unknown".to_owned();
+        }
         self.runs().next().map_or_else(|| "-".to_owned(), |run| format!("{}, {}", run.state, run.when()))
     }
 
@@ -249,6 +289,9 @@ impl<'a> JobView<'a> {
     /// Joins the [details](Self::details) and the [history](Self::history). The reason for the last failure is in both,
     /// and is given only once.
     pub(crate) fn report(self) -> String {
+        if self.is_unknown {
+            return String::new();
+        }
         let reason = self.status.last_failed_run.as_ref().and_then(|run| run.reason.as_ref());
         self.details()
             .into_iter()
@@ -262,12 +305,17 @@ impl<'a> JobView<'a> {
     pub(crate) fn details(self) -> Vec<String> {
         let job = self.status;
         let mut details = Vec::new();
+        if self.is_unknown {
+            return details;
+        }
 
         details.extend(job.error.clone());
         if self.is_election_paused() {
             details.push("the election is paused".to_owned());
         } else if self.has_no_leader {
             details.push(if self.is_retired { "retired" } else { "no leader" }.to_owned());
+        } else if self.is_leader_unknown {
+            details.push("the leader is unknown".to_owned());
         }
         if job.is_removed {
             details.push("removed".to_owned());

@@ -44,12 +44,15 @@ impl Renewal {
 
 /// Adds a point for each of `terms` that has lost its lease since the first of `heartbeats`. The oldest point comes
 /// first.
-pub(super) fn with_losses(mut heartbeats: Vec<Renewal>, terms: &[Term]) -> Vec<Renewal> {
+pub(super) fn with_losses(mut heartbeats: Vec<Renewal>, terms: &[Term], lease: Duration) -> Vec<Renewal> {
     let Some(first) = heartbeats.first().map(|heartbeat| heartbeat.at) else { return heartbeats };
     let now = Instant::now();
     for term in terms.iter().filter(|term| term.end().is_some_and(TermEnd::is_forced)) {
-        // The point is at the end of the gap, because the term itself may end at its last heartbeat.
-        let lost_ago = term.ended_ago.unwrap_or_default().saturating_sub(term.gap.unwrap_or_default());
+        let mut lost_ago = term.ended_ago.unwrap_or_default();
+        if term.ends_at_last_heartbeat() {
+            // The lease has lasted until it expired, or until a successor took it over.
+            lost_ago = lost_ago.saturating_sub(term.gap.unwrap_or_default().min(lease));
+        }
         if let Some(at) = now.checked_sub(lost_ago)
             && at > first
         {

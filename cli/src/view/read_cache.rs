@@ -5,12 +5,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dynamo_elector::{Error, ErrorKind, Instruction, Key, LockClient, LockRecord, PastTerm};
+use dynamo_elector::{Error, Instruction, Key, LockClient, LockRecord, PastTerm};
 use tokio::time::{Instant, timeout};
 
 use super::liveness::RecordRead;
+use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress};
 use super::record::operator_request_text;
-use crate::output::ErrorText;
 
 /// How long the cached history of terms is used before the table is read again.
 pub(super) const MAX_TERMS_AGE: Duration = Duration::from_secs(10);
@@ -59,14 +59,18 @@ impl ReadCache {
         }
     }
 
-    /// Why the last read of the record failed. `None` if that read succeeded, or a scan has found the record since.
+    pub(super) fn record_progress(&self) -> &ReadProgress {
+        &self.record.progress
+    }
+
+    /// Why the record's state is unknown. `None` if the last read succeeded, or a scan has found the record since.
     pub(super) fn failure(&self) -> Option<ReadFailure> {
-        let failure = self.record.failure().clone()?;
+        let failure = self.record.progress.failure()?;
         if self.last_read().is_some_and(|read| read.sent > failure.at) { None } else { Some(failure) }
     }
 
     pub(super) fn has_terms_read_failed(&self) -> bool {
-        self.terms.failure().is_some()
+        self.terms.progress.failure().is_some()
     }
 
     /// Whether the terms were read after `time`. For `None`, whether they were ever read.
@@ -126,32 +130,13 @@ impl ReadCache {
     }
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct ReadFailure {
-    pub(super) at: Instant,
-    /// `None` if the read timed out.
-    pub(super) message: Option<String>,
-    pub(super) is_record_damaged: bool,
-}
-
-impl ReadFailure {
-    /// `error` is `None` if the read timed out.
-    fn new(error: Option<&Error>) -> Self {
-        Self {
-            at: Instant::now(),
-            message: error.map(|error| ErrorText::from(error).message),
-            is_record_damaged: error.is_some_and(|error| error.kind() == ErrorKind::MalformedRecord),
-        }
-    }
-}
-
 /// The result of one kind of read, shared by concurrent callers. A failed read keeps the previous value.
 #[derive(Debug, Default)]
 struct CachedRead<T> {
     entry: Mutex<CacheEntry<T>>,
     /// When the last read ended, even if it failed. This mutex is held during a read.
     last_attempt: tokio::sync::Mutex<Option<Instant>>,
-    failure: Mutex<Option<ReadFailure>>,
+    progress: ReadProgress,
 }
 
 #[derive(Debug, Default)]
@@ -169,10 +154,6 @@ impl<T: Clone + PartialEq> CachedRead<T> {
         self.entry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn failure(&self) -> MutexGuard<'_, Option<ReadFailure>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs `read`, unless the value or the last attempt is younger than `max_age`. Returns whether the value changed.
     async fn refresh(
         &self,
@@ -187,18 +168,20 @@ impl<T: Clone + PartialEq> CachedRead<T> {
             return false;
         }
 
-        let result = timeout(time_limit, read).await;
-        *last_attempt = Some(Instant::now());
-        *self.failure() = match &result {
-            Ok(Ok(_)) => None,
-            Ok(Err(error)) => Some(ReadFailure::new(Some(error))),
-            Err(_) => Some(ReadFailure::new(None)),
+        let in_flight = self.progress.begin(MAX_READ_TIME);
+        let result = match timeout(time_limit, read).await {
+            Ok(result) => result.map_err(|error| ReadFailure::from(&error)),
+            Err(_) => Err(ReadFailure::no_response(Instant::now())),
         };
+        *last_attempt = Some(Instant::now());
 
-        let Ok(Ok(value)) = result else { return false };
-        let mut entry = self.entry();
-        let has_changed = entry.value != value;
-        *entry = CacheEntry { updated: *last_attempt, value };
+        let mut has_changed = false;
+        if let Ok(value) = &result {
+            let mut entry = self.entry();
+            has_changed = entry.value != *value;
+            *entry = CacheEntry { updated: *last_attempt, value: value.clone() };
+        }
+        in_flight.end(result.err());
         has_changed
     }
 }

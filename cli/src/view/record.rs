@@ -179,9 +179,16 @@ pub(crate) fn reason(instruction: &Instruction) -> String {
     instruction.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
 }
 
+/// Says who has paused an election, when and why.
+pub(crate) fn pause_sentence(pause: &Instruction) -> String {
+    let time = ms_since(&pause.at).map(|ms| format!(" {}", ago(Duration::from_millis(ms)))).unwrap_or_default();
+    format!("Paused by {}{time}{}", author(pause), reason(pause))
+}
+
 /// Describes the pending request to step down, or else the pending nomination.
 pub(super) fn operator_request_text(record: &LockRecord) -> Option<String> {
-    if record.is_released() {
+    // A pause leaves a request in the record of a plain lock too, but its holder reads no requests.
+    if record.is_released() || is_lock(record) {
         return None;
     }
 

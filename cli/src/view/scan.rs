@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use dynamo_elector::{Error, Key, LockClient, LockRecord};
-use futures::StreamExt;
+use dynamo_elector::{Error, ErrorKind, Key, LockClient, LockRecord};
+use futures::{Stream, StreamExt, stream};
 use globset::{Glob, GlobMatcher};
 use tokio::time::Instant;
 
-use super::groups::records::{group_of_map, group_of_slot, with_partition};
+use super::groups::records::{group_of_map, group_of_slot, map_name, with_partition};
 use super::liveness::{Liveness, RecordRead};
 use super::record::{RecordView, name, without_default_sort};
 use crate::commands::lock::once_archive::is_archive;
@@ -17,6 +17,8 @@ use crate::connect::scan_meter::consumed;
 
 /// The suffix of the scratch key that `doctor --self-test` writes.
 pub(crate) const SELF_TEST_SUFFIX: &str = "#self-test";
+/// The suffix of the record that lists an election's scheduled jobs.
+const SCHEDULE_SUFFIX: &str = "#schedule";
 
 /// The budget of read units for one scan period. A table that needs more units is scanned less often, so that all large
 /// tables cost the same. With one scan a minute, the budget is 15 million units a month.
@@ -94,12 +96,22 @@ impl Scanner {
         include_internal: bool,
         is_wanted: impl Fn(&str) -> bool,
     ) -> anyhow::Result<ScanResult> {
+        self.collect(locks.list(), store, include_internal, is_wanted).await
+    }
+
+    async fn collect(
+        &mut self,
+        items: impl Stream<Item = Result<LockRecord, Error>> + Unpin,
+        store: &StoreOptions,
+        include_internal: bool,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<ScanResult> {
         let mut records = Vec::new();
         let mut group_keys = Vec::new();
         let mut schedule_keys = HashSet::new();
         let began = Instant::now();
         let consumed_before = consumed();
-        let mut items = locks.list().enumerate();
+        let mut items = items.enumerate();
         self.units = 0.0;
 
         while let Some((index, item)) = items.next().await {
@@ -185,6 +197,18 @@ impl Scanner {
     }
 }
 
+/// Returns what a scan would find under `name`, from direct reads.
+pub(super) async fn look_up(locks: &LockClient, store: &StoreOptions, name: &str) -> anyhow::Result<ScanResult> {
+    let keys = [name.to_owned(), map_name(name), format!("{name}{SCHEDULE_SUFFIX}")];
+    let reads = futures::future::join_all(keys.map(|key| locks.get(key))).await;
+
+    // A name can be too long for a suffix, and a role may be allowed to read only some of the keys.
+    let is_out_of_reach = |error: &Error| matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::AccessDenied);
+    let mut items: Vec<_> = reads.into_iter().filter_map(Result::transpose).collect();
+    items.retain(|item| !item.as_ref().is_err_and(is_out_of_reach));
+    Scanner::default().collect(stream::iter(items), store, false, |_| true).await
+}
+
 /// Whether the record belongs to a schedule, a shard group, a self-test or `lock --once`, and so is no election or
 /// lock of a user.
 fn is_internal(record: &LockRecord) -> bool {
@@ -195,7 +219,7 @@ fn is_internal(record: &LockRecord) -> bool {
 
 /// If `record` is the list of an election's scheduled jobs, returns the key of that election.
 fn election_of_schedule(record: &LockRecord) -> Option<Key> {
-    let election = record.key().partition().strip_suffix("#schedule")?;
+    let election = record.key().partition().strip_suffix(SCHEDULE_SUFFIX)?;
     if record.is_of_schedule() { Some(with_partition(record.key(), election)) } else { None }
 }
 

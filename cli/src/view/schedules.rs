@@ -5,13 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::schedule::JobStatus;
-use dynamo_elector::{Error, Key, LockClient};
+use dynamo_elector::{Error, ErrorKind, Key, LockClient};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
+use super::liveness::Liveness;
+use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress, read_once};
 use super::requests::ScheduleTarget;
-use super::requests::job::{JobAction, JobRequest};
+use super::requests::job::{JobAction, JobRequest, SeenJob};
 use super::snapshot::ElectionSnapshot;
 
 /// The shortest delay between two reads of a schedule.
@@ -22,8 +24,8 @@ const READ_DELAY_PER_JOB: Duration = Duration::from_millis(40);
 const MAX_SUMMARY_AGE: Duration = Duration::from_secs(30);
 /// How many troubled jobs a summary lists by name.
 const MAX_NAMED_JOBS: usize = 3;
-/// How long an HTTP response may be delayed by a read of the jobs.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time after which a read of the jobs is overdue grows by this much per job.
+const READ_TIME_PER_JOB: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct TrackedSchedules {
@@ -35,6 +37,7 @@ pub(crate) struct TrackedSchedules {
 pub(crate) struct TrackedSchedule {
     target: ScheduleTarget,
     latest: watch::Sender<JobsSnapshot>,
+    progress: ReadProgress,
     /// The earliest time of the next read. This mutex is held during a read.
     next_read: Arc<tokio::sync::Mutex<Instant>>,
     changed: watch::Sender<u64>,
@@ -46,8 +49,8 @@ pub(crate) struct JobsSnapshot {
     jobs: Arc<[JobStatus]>,
     /// When the read of `jobs` began. `None` until a read has succeeded.
     read_at: Option<Instant>,
-    /// Why the latest read failed.
-    pub(crate) error: Option<String>,
+    /// Why the jobs can't be read now.
+    pub(crate) error: Option<ReadFailure>,
 }
 
 impl TrackedSchedules {
@@ -57,13 +60,17 @@ impl TrackedSchedules {
 
     /// Tracks the schedules of exactly these elections. A schedule that is already tracked keeps its cached jobs.
     pub(crate) fn set(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
+        let elections: BTreeMap<_, _> = elections.into_iter().collect();
+        self.lock().retain(|name, _| elections.contains_key(name));
+        self.add(locks, elections);
+    }
+
+    /// Tracks the schedules of these elections too.
+    pub(super) fn add(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
         let mut tracked = self.lock();
-        let known = std::mem::take(&mut *tracked);
         for (name, key) in elections {
-            if let Some(schedule) = known.get(&name) {
-                tracked.insert(name, Arc::clone(schedule));
-            } else if let Ok(target) = ScheduleTarget::new(locks, key) {
-                tracked.insert(name, Arc::new(TrackedSchedule::new(target, self.changed.clone())));
+            if let Ok(target) = ScheduleTarget::new(locks, key) {
+                tracked.entry(name).or_insert_with(|| Arc::new(TrackedSchedule::new(target, self.changed.clone())));
             }
         }
     }
@@ -75,10 +82,15 @@ impl TrackedSchedules {
     /// Starts a background read of each schedule whose summary is too old for the list of all elections.
     pub(crate) fn refresh_due(&self) {
         for schedule in self.lock().values() {
-            if schedule.latest().read_at.is_none_or(|at| at.elapsed() > MAX_SUMMARY_AGE) {
+            let latest = schedule.latest();
+            if latest.error.is_some() || latest.read_at.is_none_or(|at| at.elapsed() > MAX_SUMMARY_AGE) {
                 schedule.start_read_if_due();
             }
         }
+    }
+
+    pub(super) fn has_failing_read(&self) -> bool {
+        self.lock().values().any(|schedule| schedule.progress.failure().is_some())
     }
 
     /// The summary of an election's jobs. `None` unless a job needs an operator's attention.
@@ -95,19 +107,25 @@ impl TrackedSchedules {
 impl TrackedSchedule {
     fn new(target: ScheduleTarget, changed: watch::Sender<u64>) -> Self {
         let next_read = Arc::new(tokio::sync::Mutex::new(Instant::now()));
-        Self { target, latest: watch::Sender::default(), next_read, changed }
+        Self { target, latest: watch::Sender::default(), progress: ReadProgress::default(), next_read, changed }
     }
 
     pub(crate) fn latest(&self) -> JobsSnapshot {
-        self.latest.borrow().clone()
+        let error = self.progress.failure();
+        JobsSnapshot { error, ..self.latest.borrow().clone() }
     }
 
-    /// Reads the jobs if the cache is old. If the read takes longer than [`READ_TIMEOUT`], returns the cached jobs.
+    /// Reads the jobs if the cache is old. If the read takes long, returns the cached jobs.
     pub(crate) async fn fresh_jobs(self: &Arc<Self>) -> JobsSnapshot {
         self.start_read_if_due();
         // The mutex becomes free when the read has ended.
-        drop(tokio::time::timeout(READ_TIMEOUT, self.next_read.lock()).await);
+        self.progress.wait_for_page(self.next_read.lock()).await;
         self.latest()
+    }
+
+    /// Reads one job, without the cache.
+    pub(crate) async fn read_job(&self, job: &str) -> Result<Option<JobStatus>, ReadFailure> {
+        read_once(self.target.admin.job(job)).await
     }
 
     pub(super) fn start_read_if_due(self: &Arc<Self>) {
@@ -119,13 +137,21 @@ impl TrackedSchedule {
 
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            let snapshot = match this.target.admin.jobs().await {
-                Ok(jobs) => JobsSnapshot { jobs: jobs.into(), read_at: Some(now), error: None },
-                Err(error) => JobsSnapshot { error: Some(error.to_string()), ..this.latest() },
-            };
-            let delay = READ_DELAY_PER_JOB.mul_f64(snapshot.jobs.len() as f64).max(MIN_READ_DELAY);
-            *next_read = Instant::now() + delay;
-            this.latest.send_replace(snapshot);
+            let in_flight = this.progress.begin(this.latest().max_read_time());
+            match this.target.admin.jobs().await {
+                Ok(jobs) => {
+                    this.latest.send_replace(JobsSnapshot { jobs: jobs.into(), read_at: Some(now), error: None });
+                    in_flight.end(None);
+                    *next_read = Instant::now() + this.latest().read_delay();
+                }
+                Err(error) => {
+                    in_flight.end(Some(ReadFailure::from(&error)));
+                    // A throttled read may have consumed much capacity. Other errors usually end it at the first record.
+                    let is_throttled = error.kind() == ErrorKind::Throttled;
+                    *next_read =
+                        Instant::now() + if is_throttled { this.latest().read_delay() } else { MIN_READ_DELAY };
+                }
+            }
             // Notify even if no record has changed, because an unchanged record is what makes a job overdue.
             this.changed.send_modify(|count| *count += 1);
         });
@@ -138,25 +164,41 @@ impl TrackedSchedule {
         job: &str,
         by: &str,
         reason: &str,
+        seen: &SeenJob,
     ) -> Result<JobRequest, Error> {
-        let result = action.store(&self.target, job, by, reason).await;
-        *self.next_read.lock().await = Instant::now();
+        let result = action.store_as_seen(&self.target, job, by, reason, seen).await;
+        if result.is_ok() {
+            *self.next_read.lock().await = Instant::now();
+        }
         result
     }
 }
 
 impl JobsSnapshot {
+    /// Whether there is a recent read. There is none after a time in which nobody has looked at the jobs.
     pub(crate) fn is_read(&self) -> bool {
-        self.read_at.is_some()
+        let max_age = MAX_SUMMARY_AGE.max(self.read_delay()) + 2 * self.max_read_time();
+        self.read_at.is_some_and(|at| at.elapsed() < max_age)
+    }
+
+    fn read_delay(&self) -> Duration {
+        READ_DELAY_PER_JOB.mul_f64(self.jobs.len() as f64).max(MIN_READ_DELAY)
+    }
+
+    fn max_read_time(&self) -> Duration {
+        MAX_READ_TIME + READ_TIME_PER_JOB.mul_f64(self.jobs.len() as f64)
     }
 
     /// The jobs, sorted by urgency and then by name.
     pub(crate) fn jobs(&self, election: &ElectionSnapshot) -> Vec<JobView<'_>> {
         let age = self.read_at.map(|at| at.elapsed()).unwrap_or_default();
+        let is_unknown = self.error.is_some() || !self.is_read();
         let to_view = |status| JobView {
             status,
+            is_unknown,
             age,
             has_no_leader: election.liveness.is_vacant(),
+            is_leader_unknown: election.liveness == Liveness::Unknown,
             is_retired: election.is_retired,
             election_paused_ago: election.paused_ago,
             term: election.fencing_token,
@@ -170,7 +212,7 @@ impl JobsSnapshot {
     /// Returns a summary such as `12 jobs, 2 paused: bill is failing`, and whether an operator's attention is needed.
     pub(crate) fn summary(&self, election: &ElectionSnapshot) -> (String, bool) {
         if let Some(error) = &self.error {
-            return (format!("The jobs can't be read: {error}"), true);
+            return (format!("The jobs can't be read, so their state is unknown: {error}"), true);
         }
         if !self.is_read() {
             return ("Reading the jobs".to_owned(), false);

@@ -9,16 +9,17 @@ use tokio::time::Instant;
 use super::failed_terms;
 use super::lease::RemainingLease;
 use super::liveness::{Liveness, RecordRead};
+use super::mark::Mark;
 use super::observed_history::ObservedHistory;
 use super::problem::Problem;
 use super::read_schedule::{heartbeat_period, next_read};
 use super::record::{
-    Leader, author, expired_problem, is_lock, is_retired, operator_request_text, reason, stopped_problem, title,
+    Leader, expired_problem, is_lock, is_retired, operator_request_text, pause_sentence, stopped_problem, title,
     title_of,
 };
 use super::same_name::both_work_text;
-use super::tracked_election::{StatusSource, TrackedElection};
-use crate::output::{ago, format_live_duration, ms_since};
+use super::tracked_election::{MAX_USUAL_READ_PERIOD, StatusSource, TrackedElection};
+use crate::output::{format_live_duration, ms_since};
 
 /// If less than this share of a lease is left, the leader has missed heartbeats. In every timing profile, a larger
 /// share is left when a heartbeat is due.
@@ -64,11 +65,20 @@ impl ElectionState {
     }
 }
 
+/// What the last successful read has shown of a record that can't be read now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LastKnown {
+    Free,
+    InUse,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ElectionSnapshot {
     pub(crate) name: String,
     pub(crate) state: ElectionState,
     pub(crate) liveness: Liveness,
+    /// Set while the record can't be read.
+    last_known: Option<LastKnown>,
     /// Whether the record is a plain lock. A lock has no candidates and no history, and ignores requests to step down.
     pub(crate) is_lock: bool,
     /// `None` unless the leader is known to be alive.
@@ -89,6 +99,8 @@ pub(crate) struct ElectionSnapshot {
     pub(crate) is_taken_out: bool,
     /// An operator's pause of the whole election. The last leader may still be in its term.
     pub(crate) pause: Option<Arc<Instruction>>,
+    /// How many times the election has been paused. Only `ui` and `top` know the count.
+    pub(crate) pause_count: Option<u64>,
     /// How long ago the state was last [`Paused`](ElectionState::Paused). Zero while it is.
     pub(super) paused_ago: Option<Duration>,
     /// Describes an operator's pending request to the leader, even if the request was made through another process.
@@ -104,7 +116,8 @@ pub(crate) struct ElectionSnapshot {
 }
 
 impl ElectionSnapshot {
-    pub(super) fn new(election: &TrackedElection) -> Self {
+    /// `is_table_unreadable` says that the scans have failed, or the reads of all other records.
+    pub(super) fn new(election: &TrackedElection, is_table_unreadable: bool) -> Self {
         let history = &mut *election.history();
         let status = election.sample(history);
         let current = election.leadership(history);
@@ -120,7 +133,7 @@ impl ElectionSnapshot {
 
         match &status {
             Some(status) => snapshot.apply_status(election, status, history),
-            None => snapshot.apply_polled_record(election, history),
+            None => snapshot.apply_polled_record(election, history, is_table_unreadable),
         }
         if let (StatusSource::Elector { elector, .. }, Some(status)) = (&election.source, &status) {
             snapshot.apply_own_candidate(election, elector, status);
@@ -174,7 +187,12 @@ impl ElectionSnapshot {
     }
 
     /// Sets the state of an election that is known only from scans and direct reads.
-    fn apply_polled_record(&mut self, election: &TrackedElection, history: &ObservedHistory) {
+    fn apply_polled_record(
+        &mut self,
+        election: &TrackedElection,
+        history: &ObservedHistory,
+        is_table_unreadable: bool,
+    ) {
         let Some(read) = &history.last_poll else {
             if let StatusSource::Table { damage: Some(damage), .. } = &election.source {
                 self.set_damaged();
@@ -184,17 +202,25 @@ impl ElectionSnapshot {
         };
         self.is_lock = read.record.as_deref().is_some_and(is_lock);
         self.pause = read.record.as_deref().and_then(LockRecord::pause).cloned().map(Arc::new);
+        self.pause_count = read.record.as_deref().map(LockRecord::pause_count);
 
-        if let Some(failure) = election.cache.failure() {
-            if failure.is_record_damaged {
-                self.set_damaged();
-            } else {
-                self.set_unreadable();
+        let is_read_old = Instant::now() > next_read(read).min(read.sent + MAX_USUAL_READ_PERIOD) + MAX_RESPONSE_DELAY;
+        match election.cache.failure() {
+            Some(failure) => {
+                if failure.is_record_damaged {
+                    self.set_damaged();
+                } else {
+                    self.set_unreadable_after(read);
+                }
+                self.problems.extend(failure.message.map(Problem::new));
             }
-            self.problems.extend(failure.message.map(Problem::new));
-            return;
+            None if is_table_unreadable && is_read_old => self.set_unreadable_after(read),
+            None => self.apply_read(read),
         }
+    }
 
+    /// Sets the state that `read`, the last read of a polled record, shows.
+    fn apply_read(&mut self, read: &RecordRead) {
         match (self.liveness, read.held_record()) {
             (Liveness::Free | Liveness::Silent, _) if self.pause.is_some() => self.state = ElectionState::Paused,
             (Liveness::Free, _) | (_, None) => self.set_released(read),
@@ -320,7 +346,20 @@ impl ElectionSnapshot {
         }
     }
 
+    /// `read` is the last read that has succeeded.
+    fn set_unreadable_after(&mut self, read: &RecordRead) {
+        let mut before = Self { liveness: read.liveness(), ..self.clone() };
+        before.apply_read(read);
+
+        self.liveness = Liveness::Unknown;
+        self.set_unreadable();
+        if before.state == ElectionState::Free {
+            self.last_known = Some(LastKnown::Free);
+        }
+    }
+
     fn set_unreadable(&mut self) {
+        self.last_known = Some(LastKnown::InUse);
         let time = self.read_age.map(|age| format!(" for {}", format_live_duration(age))).unwrap_or_default();
         let problem = format!("dynamo-elector could not read the record{time}, so its state is unknown");
         self.set_problem(ElectionState::Unknown, problem);
@@ -350,10 +389,30 @@ impl ElectionSnapshot {
         self.state.is_trouble() || self.job_trouble.is_some()
     }
 
-    /// Whether the record has been free for a while, and so is listed last. The short vacancy of a handoff does not
-    /// count, so that rows don't jump.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.last_known.is_some()
+    }
+
+    /// Whether the record has been free for a while, and so is listed last. So that rows don't jump, the short vacancy
+    /// of a handoff does not count, and an idle record stays idle while it can't be read.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state == ElectionState::Free && !self.is_trouble() && self.changed_ago.is_none_or(|time| time > IDLE_AFTER)
+        let was_free = self.state == ElectionState::Free || self.last_known == Some(LastKnown::Free);
+        was_free && self.job_trouble.is_none() && self.changed_ago.is_none_or(|time| time > IDLE_AFTER)
+    }
+
+    /// Whether the election itself is listed among the problems. An outage must not fill that list with idle records.
+    pub(crate) fn needs_attention(&self) -> bool {
+        self.state.is_trouble() && !self.is_idle()
+    }
+
+    pub(crate) fn mark(&self) -> Mark {
+        match self.state {
+            ElectionState::Unknown => Mark::Unknown,
+            _ if self.is_trouble() => Mark::Problem,
+            _ if self.pause.is_some() || self.is_taken_out => Mark::Paused,
+            ElectionState::Led => Mark::Healthy,
+            _ => Mark::Idle,
+        }
     }
 
     /// The role of this process as text. `None` if this process is no candidate.
@@ -375,7 +434,7 @@ impl ElectionSnapshot {
             ElectionState::Free if self.has_finished => "none (finished)",
             ElectionState::Paused => "none (paused)",
             ElectionState::Starting => "not known yet",
-            ElectionState::Damaged => "unknown",
+            ElectionState::Damaged | ElectionState::Unknown => "unknown",
             _ if self.liveness.is_vacant() => "no leader",
             _ => "unknown",
         }
@@ -383,8 +442,7 @@ impl ElectionSnapshot {
 
     /// Says who has paused the whole election, when and why.
     pub(crate) fn pause_text(&self) -> Option<String> {
-        let pause = self.pause.as_ref()?;
-        let time = ms_since(&pause.at).map(|ms| format!(" {}", ago(Duration::from_millis(ms)))).unwrap_or_default();
-        Some(format!("Paused by {}{time}{}", author(pause), reason(pause)))
+        let sentence = pause_sentence(self.pause.as_ref()?);
+        Some(if self.is_unreadable() { format!("At the last read: {sentence}") } else { sentence })
     }
 }

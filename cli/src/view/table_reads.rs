@@ -1,11 +1,12 @@
 //! The reads that keep `ui` and `top` up to date between scans of the table.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
 use super::read_cache::MAX_TERMS_AGE;
+use super::read_progress::ReadFailure;
 use super::read_schedule::{VACANT_PERIOD, next_read};
 use super::record::is_lock;
 use super::requests::RequestSubject;
@@ -24,7 +25,10 @@ impl View {
     /// Starts the reads that are due before the next call. Each read has its own task, so a slow read delays no other.
     pub(super) fn start_due_reads(self: &Arc<Self>) {
         let next_call = Instant::now() + SAMPLE_PERIOD;
-        for election in self.elections_to_poll() {
+        let polled = self.elections_to_poll();
+        *self.failure_of_all_reads.lock().unwrap_or_else(PoisonError::into_inner) = common_failure(&polled);
+
+        for election in polled {
             let Some(due) = self.next_record_read(&election).filter(|due| *due <= next_call) else { continue };
             let view = Arc::clone(self);
             tokio::spawn(async move {
@@ -97,6 +101,13 @@ impl View {
             self.notify();
         }
     }
+}
+
+/// The failure of one of the `polled` records, if none of them can be read. The cause is then probably an outage, which
+/// also concerns the records that are not polled.
+fn common_failure(polled: &[Arc<TrackedElection>]) -> Option<ReadFailure> {
+    let failures = polled.iter().map(|election| election.cache.failure().filter(|failure| !failure.is_record_damaged));
+    failures.collect::<Option<Vec<_>>>()?.pop()
 }
 
 /// Whether the cached history was read before a new leader had added its predecessor's term.

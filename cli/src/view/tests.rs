@@ -3,6 +3,7 @@
 use clap::Parser;
 use dynamo_elector::{Elector, Embedded, LockClient, Timing};
 
+use super::snapshot::ElectionState;
 use super::*;
 use crate::commands::Options;
 use crate::connect::StoreOptions;
@@ -199,7 +200,7 @@ async fn paused_election_has_no_problem_and_resume_is_shown() {
             assert_eq!(paused.problems.len(), 0);
 
             let change = ElectionChange::Resume;
-            let resume = ElectionRequest { change, by: "bob".to_owned(), reason: None, term: None };
+            let resume = ElectionRequest { change, by: "bob".to_owned(), reason: None, term: None, pause_count: paused.pause_count };
             view.instruct("jobs", resume).unwrap();
             wait_for(&view, "jobs", |election| election.pause.is_none()).await;
         } => {}

@@ -18,6 +18,8 @@ use super::terms::{CurrentLeadership, Term};
 const HISTORY_WRITE_DELAY: Duration = Duration::from_secs(1);
 /// A free record is polled for this long after its last change. After that, only the table scans read it.
 const POLL_FREE_RECORD_FOR: Duration = Duration::from_secs(600);
+/// The reads of a live holder's record are at most this far apart, unless the holder has an unusually long lease.
+pub(super) const MAX_USUAL_READ_PERIOD: Duration = Duration::from_secs(10);
 
 /// Where the status of an election comes from.
 #[derive(Debug)]
@@ -136,12 +138,23 @@ impl TrackedElection {
         if status.role == Role::Leader {
             return self.timing.validity();
         }
+        self.lease()
+    }
+
+    /// The lease of the latest holder.
+    pub(super) fn lease(&self) -> Duration {
         self.cache.record().map_or_else(|| self.timing.lease(), |record| record.lease())
     }
 
     /// Whether the last read shows a holder that has given a sign of life, and whose lease has not expired.
     pub(super) fn is_active(&self) -> bool {
         self.cache.last_read().is_some_and(|read| read.is_active())
+    }
+
+    /// Whether the record has a live holder, and the direct reads keep up with its heartbeats.
+    pub(super) fn is_read_at_each_heartbeat(&self) -> bool {
+        let is_recent = self.cache.last_read().is_some_and(|read| read.sent.elapsed() < MAX_USUAL_READ_PERIOD);
+        is_recent && self.is_active() && self.cache.failure().is_none()
     }
 
     /// If the status can't tell who leads and a direct read would help, returns the maximum age of that read.
@@ -171,7 +184,7 @@ impl TrackedElection {
         self.cache.refresh_record(locks, key, max_age, READ_TIMEOUT).await
     }
 
-    /// Ranks a record that has no live holder. `None` if no new holder is expected soon, so that scans are enough.
+    /// Ranks a record that has no live holder. `None` if scans are enough, because no new holder is expected soon.
     pub(super) fn poll_priority(&self) -> Option<PollPriority> {
         let read = self.cache.last_read()?;
         let record = read.record.as_deref()?;
@@ -183,7 +196,9 @@ impl TrackedElection {
         let lacks_leader = !is_lock(record) && (!record.is_released() || has_stopped);
         let expects_holder =
             changed_ago < POLL_FREE_RECORD_FOR || !is_vacant || lacks_leader || record.pause().is_some();
-        if expects_holder { Some(PollPriority { changed_ago, is_vacant }) } else { None }
+        // A record that could not be read is unknown until a read succeeds.
+        let must_poll = expects_holder || self.cache.failure().is_some();
+        if must_poll { Some(PollPriority { changed_ago, is_vacant }) } else { None }
     }
 
     /// Reads the record while it is unknown who leads, and the terms after each change of leader. Returns whether

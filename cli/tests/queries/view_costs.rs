@@ -1,6 +1,7 @@
 //! How often `ui`, `top` and `watch` read an election's record, and how soon `list` prints its first rows.
 
 use std::io::Read;
+use std::time::Duration;
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_in_range, assert_lacks, case};
@@ -11,7 +12,7 @@ use dynamo_elector_rig::cli::{
 use dynamo_elector_rig::server::Server;
 
 use crate::support::{put_java_heartbeat, wait_for_screen, wait_until_held};
-use crate::viewer::Viewer;
+use crate::viewer::{UI, Ui, Viewer};
 
 /// How many requests of this kind a host has sent for the record `e`.
 fn count_requests(host: &Viewer<'_>, operation: &str) -> usize {
@@ -101,4 +102,49 @@ async fn list_shows_its_table_on_a_terminal_before_doubts_are_settled() {
         assert_eq!(later_output.matches("held").count(), holders, "{later_output}");
         assert_lacks(later_output, "other");
     }
+}
+
+/// Starts `ui` with a period that makes it scan a small table every second while somebody looks.
+fn start_ui_with_short_period(viewer: &Viewer<'_>) -> Ui {
+    Ui::start(&viewer.aws.table, viewer.command(&format!("--timing economy {UI} --scan-every 20s")))
+}
+
+fn count_calls(viewer: &Viewer<'_>, operation: &str) -> usize {
+    viewer.network.calls_since(0).iter().filter(|call| call.operation == operation).count()
+}
+
+#[test]
+fn small_table_is_scanned_more_often_only_while_somebody_looks() {
+    let aws = Aws::start();
+    let viewer = Viewer::new(&aws);
+    let ui = start_ui_with_short_period(&viewer);
+    ui.page("/ui/style.css");
+
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(count_calls(&viewer, "Scan"), 1);
+
+    aws.table.run("lock deploy -- true").ok();
+    ui.wait_for("/ui/", "deploy is free");
+}
+
+#[tokio::test]
+async fn large_table_costs_no_more_for_an_open_page_and_a_missing_name_is_read_directly() {
+    let aws = Aws::start();
+    let history = "x".repeat(350_000);
+    aws.table.put_texts(&[("key", "old#terms"), ("pastTerms", &history), ("isReleased", "1")]).await;
+    aws.table.run("lock deploy -- true").ok();
+    let viewer = Viewer::new(&aws);
+    let ui = start_ui_with_short_period(&viewer);
+
+    for _ in 0..6 {
+        ui.wait_for("/ui/", "deploy is free");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    assert_eq!(count_calls(&viewer, "Scan"), 1);
+    assert_eq!(count_calls(&viewer, "GetItem"), 0);
+
+    ui.wait_for("/ui/election?name=e", "no such election");
+    let _leader = aws.table.lead("e", "web-1");
+    ui.wait_for("/ui/election?name=e", "<strong>web-1");
+    assert_eq!(count_calls(&viewer, "Scan"), 1);
 }

@@ -7,7 +7,7 @@ use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, Running, Server, Serving, wait_for, wait_until};
 use rustix::process::Signal;
 
-use crate::support::assert_status;
+use crate::support::{assert_status, open_form};
 
 /// The page of the election `jobs/eu`.
 const ELECTION_PAGE: &str = "/ui/election?name=jobs%2Feu";
@@ -150,7 +150,10 @@ fn forms_of_other_pages_are_refused() {
     let place = place_with_api_token();
     let leader = start_leader(&place, "a", &[]);
     let term = leader.server.get("/v1/status?name=jobs%2Feu").json()["fencing_token"].to_string();
-    let form = |api_token: &str, term: &str| format!("do=take-out&name=jobs%2Feu&term={term}&token={api_token}");
+    page_with(&leader.server, ELECTION_PAGE, ">current<");
+    let fields = open_form(&leader.server, "/ui/operate?do=take-out&name=jobs%2Feu");
+    // Of two fields with the same name, the first counts.
+    let form = |api_token: &str, term: &str| format!("term={term}&token={api_token}&{fields}");
     let submit = |headers: &str, form: &str| leader.server.post_form("/ui/operate", headers, form);
     let own_origin = "Host: localhost\r\nOrigin: http://localhost\r\n";
     let valid_form = form("secret", &term);
@@ -173,8 +176,9 @@ fn forms_of_other_pages_are_refused() {
         (form("wrong", &term), 401),
         (form("", &term), 401),
         (form("secret", "77"), 409),
-        (valid_form.replace("take-out", "explode"), 404),
-        ("x".repeat(3_000) + &valid_form, 404),
+        (valid_form.replace("do=take-out", "do=explode"), 404),
+        (valid_form.replace("form=", "other="), 400),
+        ("x".repeat(3_000) + &valid_form, 400),
     ] {
         let _case = case!(invalid_form);
         assert_status(&submit(own_origin, &invalid_form), status);
@@ -195,17 +199,17 @@ fn forms_of_other_pages_are_refused() {
 #[test]
 fn ui_operates_elections_without_script() {
     let place = place_with_api_token();
-    let leader = start_leader(&place, "web-3", &[]);
+    let _leader = start_leader(&place, "web-3", &[]);
     let (_ui, server) = start_ui(&place, WITH_FORMS);
     // The operator's name is `<b>alice`, which the pages must escape.
     let submit = |action: &str, fields: &str| {
-        let term = leader.server.get("/v1/status").json()["fencing_token"].to_string();
-        let form = format!("do={action}&name=jobs%2Feu&term={term}&token=secret&by=%3Cb%3Ealice&{fields}");
+        let hidden = open_form(&server, &format!("/ui/operate?do={action}&name=jobs%2Feu"));
+        let form = format!("{hidden}&token=secret&by=%3Cb%3Ealice&{fields}");
         server.post_form("/ui/operate", SAME_ORIGIN, &form)
     };
 
     let page = page_with(&server, ELECTION_PAGE, "operate?do=transfer&amp;name=jobs%2Feu");
-    assert_lacks(page, "This process alone");
+    assert_lacks(page, "Take this process out");
     page_with(&server, "/ui/operate?do=transfer&name=jobs%2Feu", "name=\"to\"");
 
     // No candidate has this name, so the leader stays.
@@ -240,8 +244,10 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     let mut member = place.supervise(&["--shards", "2", "--rebalance-delay", "0"], "echo started >> log; sleep 1000");
     place.wait_for_line("log", "started");
     let (_ui, server) = start_ui(&place, WITH_FORMS);
-    let submit =
-        |action: &str| server.post_form("/ui/operate-shards", SAME_ORIGIN, &format!("name=e&token=secret&do={action}"));
+    let submit = |action: &str| {
+        let hidden = open_form(&server, &format!("/ui/operate-shards?name=e&do={action}"));
+        server.post_form("/ui/operate-shards", SAME_ORIGIN, &format!("token=secret&do={action}&{hidden}"))
+    };
     let largest_checkpoint = "€".repeat(256);
     let set_checkpoint = format!("set-checkpoint&shard=1&value={}", "%E2%82%AC".repeat(256));
 
@@ -253,7 +259,7 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
     assert_status(&submit(&set_checkpoint), 409);
     assert_status(&submit("count&count=3"), 409);
     assert_status(&submit("count&count=x"), 400);
-    assert_status(&submit("count&shard=1"), 404);
+    assert_status(&server.get("/ui/operate-shards?name=e&do=count&shard=1"), 404);
     assert_status(&server.post_form("/ui/operate-shards", SAME_ORIGIN, "name=e&token=wrong&do=pause"), 401);
     assert_status(&server.post_form("/ui/operate-shards", "", "name=e&token=secret&do=pause"), 403);
 
@@ -303,7 +309,8 @@ fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
     ] {
         let path = format!("/ui/{page}?{subject}");
         page_with(&server, &path, "do=pause");
-        let fields = format!("do=pause&{subject}&by=alice&token=secret");
+        let hidden = open_form(&server, &format!("/ui/{form}?do=pause&{subject}"));
+        let fields = format!("{hidden}&by=alice&token=secret");
         assert_status(&server.post_form(&format!("/ui/{form}"), SAME_ORIGIN, &fields), 303);
         page_with(&server, &path, OUTCOME);
 
@@ -332,7 +339,7 @@ fn all_trouble_is_at_the_top_and_free_locks_are_folded() {
     page_with(&server, "/ui/", "Without an owner");
     let page = page_with(&server, "/ui/", "bill is failing");
 
-    let troubles = between(&page, "<ul class=\"troubles\">", "</ul>");
+    let troubles = between(&page, "<ul class=\"troubles\"", "</ul>");
     assert_contains(troubles, "shards?name=e");
     assert_contains(troubles, "jobs?name=nightly");
     assert_contains(between(&page, "id=\"row-nightly\"", "</th>"), "mark bad");

@@ -33,3 +33,18 @@ pub(crate) fn put_lock_of_dead_holder(place: &Place, name: &str, lease: &str) {
     let record = [("key", name), ("ownerName", "dead"), ("leaseDuration", lease), ("recordVersionNumber", "v")];
     tokio::runtime::Runtime::new().unwrap().block_on(place.put_texts(&record));
 }
+
+/// Opens the form at `path`, and returns its hidden fields as a browser would send them.
+#[track_caller]
+pub(crate) fn open_form(server: &Server, path: &str) -> String {
+    let page = server.get(path);
+    assert_status(&page, 200);
+
+    let mut fields = Vec::new();
+    for input in page.body.split("<input type=\"hidden\" name=\"").skip(1) {
+        let (name, rest) = input.split_once("\" value=\"").unwrap();
+        let (value, _) = rest.split_once('"').unwrap();
+        fields.push((name, value));
+    }
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+}

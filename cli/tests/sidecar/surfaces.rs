@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use dynamo_elector_rig::cli::{Place, Running, Server, start_on_controlling_terminal, wait_until};
 
-use crate::support::assert_status;
+use crate::support::{assert_status, open_form};
 
 /// The state of the election before the request. The holder is `web-1`, and a standby is `web-2`.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -59,6 +59,8 @@ enum Outcome {
     AlreadyPaused,
     InProgress,
     Overtaken,
+    /// The pause of a lock is stored. Only scripts get a refusal.
+    HolderGoesOn,
     Refused,
 }
 
@@ -69,14 +71,14 @@ impl Outcome {
             Self::AlreadyPaused => r#""outcome":"already_paused""#,
             Self::InProgress => r#""outcome":"in_progress""#,
             Self::Overtaken => r#""outcome":"overtaken""#,
-            Self::Refused => r#""outcome":"refused""#,
+            Self::HolderGoesOn | Self::Refused => r#""outcome":"refused""#,
         }
     }
 
     fn exit_status(self) -> i32 {
         match self {
             Self::Done => 0,
-            Self::Overtaken | Self::Refused => 1,
+            Self::Overtaken | Self::HolderGoesOn | Self::Refused => 1,
             Self::InProgress => 2,
             Self::AlreadyPaused => 3,
         }
@@ -89,6 +91,7 @@ impl Outcome {
             Self::AlreadyPaused => "Not your pause: ",
             Self::InProgress => "In progress: ",
             Self::Overtaken => "Not done: ",
+            Self::HolderGoesOn => "Stored: ",
             Self::Refused => "Refused: ",
         }
     }
@@ -132,7 +135,7 @@ const CASES: [Case; 26] = [
     case(Situation::PlainLock, Request::HandOff, Outcome::Refused, "as a plain lock, and ignores"),
     case(Situation::PlainLock, Request::Resign, Outcome::Refused, "as a plain lock, and ignores"),
     case(Situation::PlainLock, Request::Transfer, Outcome::Refused, "as a plain lock, and ignores"),
-    case(Situation::PlainLock, Request::Pause, Outcome::Refused, "web-1 holds a plain lock"),
+    case(Situation::PlainLock, Request::Pause, Outcome::HolderGoesOn, "paused; the holder goes on: web-1 holds"),
     case(Situation::PlainLock, Request::Resume, Outcome::Done, "not paused"),
 ];
 
@@ -260,11 +263,12 @@ impl Trial {
         let verb = self.case.request.verb();
         let _ui = self.place.logged(self.place.command("ui --listen unix:socket --api-token-file token"));
         let server = Server::Unix(self.place.path().join("socket"));
-        let form = || server.send(&format!("GET /ui/operate?do={verb}&name=e"), "");
+        let path = format!("/ui/operate?do={verb}&name=e");
+        let form = || server.send(&format!("GET {path}"), "");
         wait_until("the form", || form().is_ok_and(|form| form.body.contains(r#"name="term" value="1""#)));
+        let fields = format!("{}&by=ada&to=web-2&token=secret", open_form(&server, &path));
         self.kill_leader_if_case_needs_it();
 
-        let fields = format!("do={verb}&name=e&term=1&by=ada&to=web-2&token=secret");
         assert_status(&server.post_form("/ui/operate", "Sec-Fetch-Site: same-origin\r\n", &fields), 303);
 
         self.wait_for_outcome(self.case.outcome.label(), || {

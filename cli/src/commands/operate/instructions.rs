@@ -107,7 +107,7 @@ impl OperatorContext<'_> {
     ) -> anyhow::Result<u8> {
         let name = options.name.as_str();
         let by = options.by.unwrap_or_else(default_operator_name);
-        let request = ElectionRequest { change, by, reason: options.reason, term: None };
+        let request = ElectionRequest { change, by, reason: options.reason, term: None, pause_count: None };
         let OutcomeWithRecord { mut outcome, record } =
             request.carry_out(self.locks.clone(), name.into(), wait).await?;
 

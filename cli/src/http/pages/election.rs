@@ -10,12 +10,12 @@ use maud::{Markup, html};
 
 use super::charts::{lease_margins, owner_class, term_colours, timeline};
 use super::layout::{
-    advertised_address, election_icon, last_checked, last_heartbeat, lease_bar, page_frame, problem_box, time_of_day,
+    advertised_address, last_checked, last_heartbeat, lease_bar, page_frame, problem_box, status_icon, time_of_day,
     time_so_far, url_encode,
 };
 use super::overview::leader_placeholder;
 use super::page_state::{ErrorPage, PageState, html_response};
-use super::{election_actions, jobs};
+use super::{election_actions, forms, jobs};
 use crate::http::request::QueryParams;
 use crate::output::{at_most, format_duration};
 use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
@@ -24,33 +24,35 @@ use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
 const MAX_TERMS: usize = 50;
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
-    if let Some(name) = query.get("name") {
-        pages.view.refresh(name).await;
-    }
-    let election = pages.election(&query)?;
+    let election = pages.fresh_election(&query).await?;
     let requests = pages.view.recent_requests(&election.name);
     let mut terms = pages.view.terms(&election.name);
     terms.truncate(MAX_TERMS);
 
     let leader = election.leader_title().unwrap_or_else(|| leader_placeholder(&election));
-    let confirmation = query.get("asked").and_then(election_actions::confirmation_text);
+    let confirmation = query.get("asked").and_then(|action| election_actions::confirmation_text(action, &election));
     let has_open_request = requests.iter().any(|request| request.ended.is_none());
     let content = html! {
         article data-name=(election.name) data-leader=(leader) {
-            h1 { (election_icon(&election)) (election.name) }
+            h1 { (status_icon(election.mark())) (election.name) }
+            (election_actions::action_bar(&pages, &election))
             @if let Some(confirmation) = confirmation { p.notice { (confirmation) } }
             @if let Some(pause) = election.pause_text() { p.paused { (pause) } }
             @for problem in &election.problems { (problem_box(problem)) }
-            (election_actions::request_notices(&requests))
+            (forms::request_notices(&query, &requests))
             // While a request made through this server is open, the record's instruction would repeat the notice above.
             @if !has_open_request {
                 @if let Some(instruction) = &election.operator_request { p.notice { (instruction) } }
             }
             (facts(&election, &terms))
             @if let Some(jobs) = jobs::summary(&pages, &election) { h2 { "Jobs" } p { (jobs) } }
-            @if election.is_lock { (lock_holders(&terms)) } @else { (term_history(&terms)) }
+            @if election.is_lock {
+                (lock_holders(&terms))
+            } @else if !terms.is_empty() || !election.is_unreadable() {
+                (term_history(&terms))
+            }
             (heartbeats(&pages.view.renewals(&election.name)))
-            (election_actions::action_list(&pages, &election))
+            (forms::read_only_hint(&pages, "hand off, pause and resume"))
         }
     };
 

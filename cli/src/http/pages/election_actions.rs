@@ -1,4 +1,4 @@
-//! The actions that an operator can take on an election: their list, the confirmation form, and the form's handler.
+//! The actions that an operator can take on an election: their buttons, the confirmation form, and the form's handler.
 //!
 //! The operator types the API token into the form, or the browser's password manager fills it in. No cookie stores the
 //! API token, so no other site can use it.
@@ -8,23 +8,20 @@
 
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
+use dynamo_elector::LockRecord;
 use maud::{Markup, html};
 
-use super::forms::{self, text_field};
-use super::layout::{page_frame, time_ago, url_encode};
-use super::page_state::{ErrorPage, PageState, html_response};
-use crate::http::listener::Peer;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, text_field};
+use super::layout::url_encode;
+use super::page_state::{ErrorPage, PageState};
+use crate::http::election::ServedElection;
 use crate::http::process_actions::{self, ProcessAction};
 use crate::http::request::{QueryParams, unavailable};
-use crate::view::{ElectionChange, ElectionRequest, ElectionSnapshot, TrackRequestError, TrackedRequest};
-
-/// How many of the operators' latest requests a page shows.
-const MAX_REQUESTS: usize = 3;
+use crate::view::record::pause_sentence;
+use crate::view::{ElectionChange, ElectionRequest, ElectionSnapshot, TrackRequestError};
 
 struct ElectionAction {
     /// Identifies the action in the parameter `do` of URLs and forms.
@@ -112,6 +109,14 @@ impl ElectionAction {
             _ => (self.title, self.effect),
         }
     }
+
+    /// Whether this action can ever be available for `election`.
+    fn fits(&self, election: &ElectionSnapshot) -> bool {
+        match self.target {
+            ActionTarget::Election => !(election.is_lock && self.depends_on_leader),
+            ActionTarget::Process(..) => election.role.is_some(),
+        }
+    }
 }
 
 /// The address of the election's page.
@@ -121,110 +126,89 @@ pub(super) fn link(election: &ElectionSnapshot) -> String {
 
 fn find_action(id: Option<&str>) -> Result<&'static ElectionAction, ErrorPage> {
     let action = ACTIONS.iter().find(|action| Some(action.id) == id);
-    action.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such action.".to_owned()))
+    action.ok_or_else(forms::no_such_action)
 }
 
-/// The notice that an election's page shows after an action on this process. Other actions have no such notice.
-pub(super) fn confirmation_text(action_id: &str) -> Option<&'static str> {
-    match find_action(Some(action_id)).ok()?.target {
-        ActionTarget::Process(_, confirmation) => Some(confirmation),
-        ActionTarget::Election => None,
+/// The notice that an election's page shows after an action on this process, as long as its effect lasts. Other actions
+/// have no such notice.
+pub(super) fn confirmation_text(action_id: &str, election: &ElectionSnapshot) -> Option<&'static str> {
+    let action = find_action(Some(action_id)).ok()?;
+    match action.target {
+        ActionTarget::Process(_, confirmation) if !(action.is_offered)(election) => Some(confirmation),
+        ActionTarget::Process(..) | ActionTarget::Election => None,
     }
 }
 
-/// Shows the latest requests that operators have made through this server, each with its result.
-pub(super) fn request_notices(requests: &[TrackedRequest]) -> Markup {
-    html! {
-        @for request in requests.iter().take(MAX_REQUESTS) {
-            @let class = if request.answer.outcome.is_problem() { "problem" } else { "notice" };
-            p.(class) id={ "request-" (request.id) } role="status" {
-                (request.title()) " " (time_ago(request.began.elapsed()))
-                @if let Some(reason) = request.election_request().and_then(|order| order.reason.as_ref()) {
-                    ": " (reason)
-                }
-                ". "
-                strong { (request.result()) }
-            }
+pub(super) fn action_bar(pages: &PageState, election: &ElectionSnapshot) -> Markup {
+    let button = |action: &ElectionAction| {
+        let (title, effect) = action.title_and_effect(election);
+        let form = format!("operate?do={}&name={}", action.id, url_encode(&election.name));
+        ActionButton { id: action.id, title, effect, link: (action.is_offered)(election).then_some(form) }
+    };
+    forms::action_bar(pages, ACTIONS.iter().filter(|action| action.fits(election)).map(button))
+}
+
+pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Response, ErrorPage> {
+    let action = find_action(query.get("do"))?;
+    let (pause, own_fields) = match action.target {
+        ActionTarget::Election => {
+            let election = pages.fresh_election(&query).await?;
+            let record = pages.view.read_record(&election.name).await.map_err(|error| ErrorPage::unreadable(&error))?;
+            let pause = record.as_ref().and_then(LockRecord::pause).map(pause_sentence);
+            (pause, election_fields(&pages, action, &election, record.as_ref()))
         }
-    }
-}
-
-/// The error page for a request that was stored in the table, but whose outcome this server has no capacity to follow.
-pub(super) fn too_many_requests(_: TrackRequestError) -> ErrorPage {
-    unavailable("the request is stored, but too many requests are in progress to show its result").into()
-}
-
-/// The section "Operate" of an election's page, with a link to the form of each action that is available now.
-pub(super) fn action_list(pages: &PageState, election: &ElectionSnapshot) -> Markup {
-    let list = |is_listed: fn(&ActionTarget) -> bool| {
-        let offered = ACTIONS.iter().filter(|action| is_listed(&action.target) && (action.is_offered)(election));
-        html! {
-            ul.actions {
-                @for action in offered {
-                    li {
-                        @let name = url_encode(&election.name);
-                        @let (title, effect) = action.title_and_effect(election);
-                        a.button href={ "operate?do=" (action.id) "&name=" (name) } { (title) "…" }
-                        span { (effect) }
-                    }
-                }
-            }
+        // An action on this process needs no table, so it also works in an outage.
+        ActionTarget::Process(..) => {
+            let pause = pages.election(&query)?.pause_text();
+            let take_out_id = own_election(&pages, &query)?.take_out_id();
+            (pause, html! { (hidden_field("take-out", take_out_id)) (forms::unused_name_field()) })
         }
     };
 
-    html! {
-        h2 { "Operate" }
-        @if pages.authorizer.has_token() {
-            (list(|target| matches!(target, ActionTarget::Election)))
-            @if election.role.is_some() {
-                h3 { "This process alone" }
-                (list(|target| matches!(target, ActionTarget::Process(..))))
-            }
-        } @else {
-            p { "Start this program with " code { "--api-token-file" } " to hand off, pause and resume from here." }
-        }
-    }
-}
-
-/// The page that asks the operator to confirm an action, and to enter the API token.
-pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
-    let action = find_action(query.get("do"))?;
     let election = pages.election(&query)?;
+    let facts = html! {
+        div {
+            dt { @if election.is_lock { "Holder now" } @else { "Leader now" } }
+            dd { @if let Some(leader) = election.leader_title() { (leader) } @else { (election.without_leader()) } }
+        }
+        @if let Some(role) = election.role_text() { div { dt { "This process" } dd { (role) } } }
+        @if pause.is_some() || action.id == "resume" {
+            div { dt { "Pause" } dd { (pause.as_deref().unwrap_or("none")) } }
+        }
+    };
+    let fields = html! {
+        (hidden_field("do", action.id))
+        (hidden_field("name", &election.name))
+        (hidden_field("term", term_id(&election)))
+        (own_fields)
+    };
+
     let (button, effect) = action.title_and_effect(&election);
     let title = format!("{button}: {}", election.name);
-    let leader = election.leader.as_ref().map(|leader| &leader.owner);
-    let affects_whole_election = matches!(action.target, ActionTarget::Election);
+    Ok(FormPage { title, effect, facts, path: "operate", fields, button, back: link(&election) }.render(&pages))
+}
 
-    let content = html! {
-        h1 { (title) }
-        p { (effect) }
-        dl.facts {
-            div {
-                dt { @if election.is_lock { "Holder now" } @else { "Leader now" } }
-                dd { @if let Some(leader) = election.leader_title() { (leader) } @else { (election.without_leader()) } }
-            }
-            @if let Some(role) = election.role_text() { div { dt { "This process" } dd { (role) } } }
-            @if let Some(pause) = election.pause_text() { div { dt { "Election" } dd { (pause) } } }
-        }
-        form.confirm method="post" action="operate" {
-            input type="hidden" name="do" value=(action.id);
-            input type="hidden" name="name" value=(election.name);
-            input type="hidden" name="term" value=(term_id(&election));
-            @if action.id == "transfer" { (next_leader_field(&pages, &election.name, leader)) }
-            // Password managers store the API token under the user name in the field `by`, so every form has
-            // that field.
-            @if affects_whole_election {
-                (text_field("by", "Your name", "username", true))
-                @if action.id != "resume" { (text_field("reason", "Reason, for everybody to see", "off", false)) }
-            } @else {
-                input type="text" name="by" autocomplete="username" hidden;
-            }
-            (forms::api_token_field())
-            button { (button) }
-            a.button href=(link(&election)) { "Cancel" }
-        }
+/// The fields of an action on the whole election. `record` is the record whose pause the form shows.
+fn election_fields(
+    pages: &PageState,
+    action: &ElectionAction,
+    election: &ElectionSnapshot,
+    record: Option<&LockRecord>,
+) -> Markup {
+    let leader = election.leader.as_ref().map(|leader| &leader.owner);
+    html! {
+        (hidden_field("pauses", record.map_or(0, LockRecord::pause_count)))
+        @if action.id == "transfer" { (next_leader_field(pages, &election.name, leader)) }
+        (text_field("by", "Your name", "username", true))
+        @if action.id != "resume" { (text_field("reason", "Reason, for everybody to see", "off", false)) }
+    }
+}
+
+fn own_election(pages: &PageState, query: &QueryParams) -> Result<ServedElection, ErrorPage> {
+    let Some(api) = &pages.api else {
+        return Err(ErrorPage::new(StatusCode::NOT_FOUND, "this process takes part in no election"));
     };
-    Ok(html_response(page_frame(&title, None, &pages.view.title, &content)))
+    Ok(api.requested_election(query)?)
 }
 
 /// The field in which the operator names the next leader. The table has no list of candidates, so the field suggests
@@ -256,61 +240,70 @@ fn next_leader_field(pages: &PageState, name: &str, leader: Option<&String>) -> 
 
 /// The current leader's fencing token, or 0. The form sends this value back, so that the server can tell whether the
 /// leader has changed while the operator was deciding.
-fn term_id(election: &ElectionSnapshot) -> String {
-    election.leader.as_ref().and_then(|leader| leader.fencing_token).unwrap_or_default().to_string()
+fn term_id(election: &ElectionSnapshot) -> u64 {
+    election.leader.as_ref().and_then(|leader| leader.fencing_token).unwrap_or_default()
 }
 
-pub(super) async fn submit(
-    State(pages): State<Arc<PageState>>,
-    Extension(peer): Extension<Peer>,
-    headers: HeaderMap,
-    body: Body,
-) -> Result<Response, ErrorPage> {
-    let form = forms::read_submitted(peer, &headers, body).await?;
-    let action = find_action(form.get("do"))?;
-    let election = pages.election(&form)?;
-    pages.authorizer.check_token(form.get("token")).await?;
-
-    if action.depends_on_leader && form.get("term") != Some(&term_id(&election)) {
-        let message = "The leader has changed since you were asked. Nothing was done.";
-        return Err(ErrorPage(StatusCode::CONFLICT, message.to_owned()));
+/// Starts the form's action without waiting for its effect, because the next leader may need seconds to take over.
+pub(super) async fn act(pages: Arc<PageState>, form: SubmittedForm) -> Result<String, ErrorPage> {
+    let action = find_action(form.fields.get("do"))?;
+    let election = pages.election(&form.fields)?;
+    let term: u64 = form.field("term")?;
+    if action.depends_on_leader && !election.is_unreadable() && term != term_id(&election) {
+        return Err(outdated("the leader has changed since you were asked"));
     }
-    start_action(&pages, action, &election, &form)?;
 
-    // The election's page lists requests for the whole election by itself. For an action on this process, the parameter
-    // `asked` makes the page show a confirmation.
-    let location = match action.target {
-        ActionTarget::Election => link(&election),
-        ActionTarget::Process(..) => format!("{}&asked={}", link(&election), action.id),
-    };
-    Ok(Redirect::to(&location).into_response())
+    match action.target {
+        ActionTarget::Election => {
+            instruct(&pages, action, &election.name, &form).await?;
+            Ok(link(&election))
+        }
+        ActionTarget::Process(process_action, _) => {
+            let own = own_election(&pages, &form.fields)?;
+            if form.field::<String>("take-out")? != own.take_out_id() {
+                return Err(outdated("this process has been taken out or restarted since you were asked"));
+            }
+            process_actions::start(&own, process_action)?;
+            // The parameter `asked` makes the page show a confirmation.
+            Ok(format!("{}&asked={}", link(&election), action.id))
+        }
+    }
 }
 
-/// Starts `action` without waiting for its effect, because the next leader may need seconds to take over.
-fn start_action(
+async fn instruct(
     pages: &PageState,
     action: &ElectionAction,
-    election: &ElectionSnapshot,
-    form: &QueryParams,
+    name: &str,
+    form: &SubmittedForm,
 ) -> Result<(), ErrorPage> {
-    if let ActionTarget::Process(process_action, _) = action.target {
-        let Some(api) = &pages.api else {
-            return Err(ErrorPage(StatusCode::NOT_FOUND, "This process takes part in no election.".to_owned()));
-        };
-        process_actions::start(&api.requested_election(form)?, process_action)?;
-        return Ok(());
+    let fields = &form.fields;
+    let change = ElectionChange::named(action.id, fields.get("to")).ok_or_else(forms::no_such_action)?;
+    let by = fields.get("by").unwrap_or_default().trim().to_owned();
+    let reason = fields.get("reason").map(str::trim).filter(|reason| !reason.is_empty()).map(str::to_owned);
+    let term = form.field("term")?;
+    let pause_count = form.field("pauses")?;
+
+    // The request itself is bound to the term and the count. This read only lets the form refuse early, so it may fail.
+    if !change.needs_leader()
+        && let Ok(Some(record)) = pages.view.read_record(name).await
+        && record.pause_count() != pause_count
+    {
+        match (&change, record.pause()) {
+            (ElectionChange::Resume, Some(pause)) => {
+                return Err(outdated(&format!(
+                    "another pause has begun since you were asked. {}",
+                    pause_sentence(pause)
+                )));
+            }
+            (ElectionChange::Pause, None) => {
+                return Err(outdated("somebody has paused and resumed it since you were asked"));
+            }
+            _ => {}
+        }
     }
 
-    let Some(change) = ElectionChange::named(action.id, form.get("to")) else {
-        return Err(ErrorPage(StatusCode::NOT_FOUND, "There is no such action.".to_owned()));
-    };
-    let by = form.get("by").unwrap_or_default().trim().to_owned();
-    let reason = form.get("reason").map(str::trim).filter(|reason| !reason.is_empty()).map(str::to_owned);
-    // This server's snapshot of the leader may be a poll interval old, so the conditional write checks the term again.
-    let term = form.get("term").and_then(|term| term.parse().ok());
-    let order = ElectionRequest { change, by, reason, term };
-
-    match pages.view.instruct(&election.name, order) {
+    let order = ElectionRequest { change, by, reason, term: Some(term), pause_count: Some(pause_count) };
+    match pages.view.instruct(name, order) {
         Ok(_) => Ok(()),
         Err(TrackRequestError::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
         Err(TrackRequestError::Busy) => Err(unavailable("too many requests are in progress").into()),

@@ -1,24 +1,19 @@
-//! The actions that an operator can take on a scheduled job: their list, the confirmation form, and the form's handler.
+//! The actions that an operator can take on a scheduled job: their buttons, the confirmation form, and the form's handler.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use axum::Extension;
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{Html, Redirect};
-use dynamo_elector::ErrorKind;
+use axum::response::Response;
 use dynamo_elector::schedule::JobStatus;
 use maud::{Markup, html};
 
-use super::election_actions;
-use super::forms::{self, text_field};
-use super::layout::{page_frame, url_encode};
-use super::page_state::{ErrorPage, PageState, html_response};
-use crate::http::listener::Peer;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
+use super::layout::{time_ago, url_encode};
+use super::page_state::{ErrorPage, PageState};
 use crate::http::request::QueryParams;
-use crate::view::job::JobView;
-use crate::view::requests::job::JobAction;
+use crate::view::job::{JobView, since};
+use crate::view::requests::job::{JobAction, SeenJob};
 use crate::view::requests::{OutcomeKind, RequestOutcome, RequestSubject};
 
 /// An action, and the texts of its confirmation form.
@@ -33,16 +28,16 @@ struct JobActionForm {
 
 const FORMS: &[JobActionForm] = &[
     JobActionForm {
-        action: JobAction::Cancel,
-        id: "cancel",
-        title: "Stop the run",
-        effect: "Running and requested runs are cancelled, and not retried.",
-    },
-    JobActionForm {
         action: JobAction::Trigger,
         id: "trigger",
         title: "Trigger a run",
         effect: "The leader runs the job once, also while it is paused.",
+    },
+    JobActionForm {
+        action: JobAction::Cancel,
+        id: "cancel",
+        title: "Stop the run",
+        effect: "The runs that are in progress or triggered are cancelled, and not retried.",
     },
     JobActionForm {
         action: JobAction::Pause,
@@ -63,16 +58,16 @@ pub(super) fn link(election: &str, job: &str) -> String {
 }
 
 pub(super) fn no_such_job() -> ErrorPage {
-    ErrorPage::new(StatusCode::NOT_FOUND, "there is no such job")
+    ErrorPage::not_found_yet("there is no such job")
 }
 
 fn requested_form(query: &QueryParams) -> Result<&'static JobActionForm, ErrorPage> {
     let form = FORMS.iter().find(|form| query.get("do") == Some(form.id));
-    form.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))
+    form.ok_or_else(forms::no_such_action)
 }
 
 /// Shows the operators' latest requests for a job, each with its result, unless that result no longer holds.
-pub(super) fn request_notices(pages: &PageState, election: &str, job: JobView<'_>) -> Markup {
+pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: JobView<'_>) -> Markup {
     let is_of_job =
         |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if *name == job.status.name);
     let mut requests = pages.view.requests.recent(election, is_of_job);
@@ -89,84 +84,94 @@ pub(super) fn request_notices(pages: &PageState, election: &str, job: JobView<'_
                 RequestOutcome::new(OutcomeKind::Done, "the run no longer waits: see the last runs").into();
         }
     }
-    election_actions::request_notices(&requests)
+    forms::request_notices(query, &requests)
 }
 
-/// The section "Operate" of a job's page, with a link to the form of each action that is available now.
-pub(super) fn action_list(pages: &PageState, election: &str, job: &JobStatus) -> Markup {
-    html! {
-        h2 { "Operate" }
-        @if pages.authorizer.has_token() {
-            ul.actions #actions {
-                @for form in FORMS.iter().filter(|form| form.action.applies_to(job)) {
-                    li {
-                        @let name = url_encode(election);
-                        @let job = url_encode(&job.name);
-                        a.button href={ "operate-job?do=" (form.id) "&name=" (name) "&job=" (job) } { (form.title) "…" }
-                        span { (form.effect) }
-                    }
-                }
-            }
+pub(super) fn action_bar(pages: &PageState, election: &str, job: &JobStatus) -> Markup {
+    let button = |&JobActionForm { action, id, title, effect }: &JobActionForm| {
+        let form = format!("operate-job?do={id}&name={}&job={}", url_encode(election), url_encode(&job.name));
+        ActionButton { id, title, effect, link: action.applies_to(job).then_some(form) }
+    };
+    forms::action_bar(pages, FORMS.iter().map(button))
+}
+
+pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Response, ErrorPage> {
+    let form = requested_form(&query)?;
+    let (election, schedule) = pages.schedule(&query)?;
+    let job = schedule.read_job(query.get("job").unwrap_or_default()).await;
+    let job = job.map_err(|error| ErrorPage::unreadable(&error))?.ok_or_else(no_such_job)?;
+
+    let seen = SeenJob::new(&job);
+    let paused_since = seen.paused_since.and_then(|since| since.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let fields = html! {
+        (hidden_field("do", form.id))
+        (hidden_field("name", &election.name))
+        (hidden_field("job", &job.name))
+        @if let Some(since) = paused_since { (hidden_field("since", since.as_nanos())) }
+        @if form.action == JobAction::Cancel { (hidden_field("runs", seen.runs.join(" "))) }
+        @if form.action == JobAction::Pause {
+            (text_field("by", "Your name", "username", true))
+            (text_field("reason", "Reason, for everybody to see", "off", false))
         } @else {
-            p {
-                "Start this program with " code { "--api-token-file" } " to trigger, stop, pause and resume from here."
+            (forms::unused_name_field())
+        }
+    };
+
+    let page = FormPage {
+        title: format!("{}: {} of {}", form.title, job.name, election.name),
+        effect: form.effect,
+        facts: facts(&job),
+        path: "operate-job",
+        fields,
+        button: form.title,
+        back: link(&election.name, &job.name),
+    };
+    Ok(page.render(&pages))
+}
+
+/// Names the runs and the pause that a form can act on.
+fn facts(job: &JobStatus) -> Markup {
+    html! {
+        div {
+            dt { "Open runs" }
+            @for run in &job.open { dd { (run.run) ", " (run.state.as_str()) } }
+            @if job.triggers_left > 0 { dd { (job.triggers_left) " triggered, and not started yet" } }
+            @if !JobAction::Cancel.applies_to(job) { dd { "none" } }
+        }
+        div {
+            dt { "Pause" }
+            dd {
+                @if let Some(pause) = &job.paused {
+                    "Paused by " (pause.by) " " (time_ago(since(pause.since)))
+                    @if !pause.reason.is_empty() { ": " (pause.reason) }
+                } @else {
+                    "none"
+                }
             }
         }
     }
 }
 
-/// The page that asks the operator to confirm an action, and to enter the API token.
-pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
-    let form = requested_form(&query)?;
-    let job = query.get("job").ok_or_else(no_such_job)?;
-    let (election, _) = pages.schedule(&query)?;
-
-    let title = format!("{}: {job} of {}", form.title, election.name);
-    let content = html! {
-        h1 { (title) }
-        p { (form.effect) }
-        form.confirm method="post" action="operate-job" {
-            input type="hidden" name="do" value=(form.id);
-            input type="hidden" name="name" value=(election.name);
-            input type="hidden" name="job" value=(job);
-            @if form.action == JobAction::Pause {
-                (text_field("by", "Your name", "username", true))
-                (text_field("reason", "Reason, for everybody to see", "off", false))
-            } @else {
-                input type="text" name="by" autocomplete="username" hidden;
-            }
-            (forms::api_token_field())
-            button { (form.title) }
-            a.button href=(link(&election.name, job)) { "Cancel" }
-        }
-    };
-    Ok(html_response(page_frame(&title, None, &pages.view.title, &content)))
-}
-
-pub(super) async fn submit(
-    State(pages): State<Arc<PageState>>,
-    Extension(peer): Extension<Peer>,
-    headers: HeaderMap,
-    body: Body,
-) -> Result<Redirect, ErrorPage> {
-    let fields = forms::read_submitted(peer, &headers, body).await?;
-    let form = requested_form(&fields)?;
+pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, ErrorPage> {
+    let fields = &submitted.fields;
+    let form = requested_form(fields)?;
     let job = fields.get("job").ok_or_else(no_such_job)?;
-    let (election, schedule) = pages.schedule(&fields)?;
-    pages.authorizer.check_token(fields.get("token")).await?;
+    let (election, schedule) = pages.schedule(fields)?;
 
     let by = fields.get("by").unwrap_or_default().trim();
     let reason = fields.get("reason").unwrap_or_default().trim();
-    let mut request =
-        schedule.send_request(form.action, job, by, reason).await.map_err(|error| match error.kind() {
-            ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
-            _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. Look at the job before you ask again")),
-        })?;
+    let paused_since = fields.get("since").and_then(|nanos| nanos.parse().ok());
+    let seen = SeenJob {
+        request_id: submitted.id.as_fields().0,
+        paused_since: paused_since.map(|nanos| SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)),
+        runs: fields.get("runs").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
+    };
+    let stored = schedule.send_request(form.action, job, by, reason, &seen).await;
+    let mut request = stored.map_err(|error| forms::write_error(&error))?;
 
     let subject =
         RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
     let tracked =
         pages.view.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
-    tracked.map_err(election_actions::too_many_requests)?;
-    Ok(Redirect::to(&link(&election.name, job)))
+    Ok(forms::result_page(link(&election.name, job), &tracked))
 }

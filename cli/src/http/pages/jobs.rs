@@ -7,11 +7,13 @@ use axum::response::Html;
 use dynamo_elector::schedule::RunState;
 use maud::{Markup, html};
 
+use super::forms;
 use super::job_actions::{self, link, no_such_job};
 use super::layout::{
-    StatusIcon, format_message, page_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, url_encode,
+    format_message, page_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, unknown_box, url_encode,
 };
 use super::page_state::{ErrorPage, PageState, html_response};
+use super::search::Search;
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
 use crate::view::ElectionSnapshot;
@@ -20,8 +22,6 @@ use crate::view::job::{JobHealth, JobView, RunView, since, until};
 
 /// The maximum number of jobs in the list. Users find further jobs by a search.
 const MAX_ROWS: usize = 200;
-/// The list has a search field if there are more jobs than this.
-const SEARCH_THRESHOLD: usize = 15;
 
 /// A link to the list of an election's jobs, whose text sums up their state. Returns `None` if the election has no
 /// schedule.
@@ -40,33 +40,26 @@ pub(super) async fn list_page(
     let mut jobs = reading.jobs(&election);
     let (summary, is_trouble) = reading.summary(&election);
 
-    let search = query.get("search").unwrap_or_default().trim();
-    let has_search = jobs.len() > SEARCH_THRESHOLD || !search.is_empty();
-    jobs.retain(|job| job.status.name.contains(search));
+    let search = Search::new(&query);
+    let search_form = search.form(jobs.len(), Some(name.as_str()));
+    jobs.retain(|job| search.matches(&job.status.name));
 
     let content = html! {
         h1 { "Jobs of " a href={ "election?name=" (url_encode(name)) } { (name) } }
-        p.problem[is_trouble] {
-            (summary) ". " (leader_sentence(&election))
+        p.problem[is_trouble] #summary data-retry[reading.error.is_some()] {
+            (format_message(&summary)) ". " (leader_sentence(&election))
             @if is_trouble && election.liveness.is_vacant() && election.pause.is_none() {
                 @let advice = election.problems.iter().find_map(|problem| problem.advice.clone());
                 span.advice { (format_message(&advice.unwrap_or_else(|| restart_or_retire(name)))) }
             }
         }
-        @if has_search {
-            form.search role="search" {
-                input type="hidden" name="name" value=(name);
-                label for="search" { "Name contains" }
-                input #search type="search" name="search" value=(search);
-                button { "Search" }
-            }
-        }
+        (search_form)
         @if !jobs.is_empty() {
             table.jobs role="table" {
                 (table_header(&["Job", "Next run", "Last run", "Details"]))
                 tbody role="rowgroup" { @for job in jobs.iter().take(MAX_ROWS) { (job_row(name, *job)) } }
             }
-        } @else if has_search {
+        } @else if !search.is_empty() && reading.is_read() {
             p { "No matches." }
         }
         @if jobs.len() > MAX_ROWS { p { "Showing " (MAX_ROWS) " of " (jobs.len()) ". Search for the others." } }
@@ -83,6 +76,9 @@ pub(super) async fn job_page(
     let reading = schedule.fresh_jobs().await;
     let job = reading.jobs(&election).into_iter().find(|job| query.get("job") == Some(job.status.name.as_str()));
     let Some(job) = job else {
+        if let Some(error) = &reading.error {
+            return Err(ErrorPage::unreadable(error));
+        }
         if reading.is_read() {
             return Err(no_such_job());
         }
@@ -93,13 +89,14 @@ pub(super) async fn job_page(
     };
 
     let content = html! {
-        h1 { (job_icon(job)) (job.status.name) }
-        (job_actions::request_notices(&pages, name, job))
+        h1 { (status_icon(job.mark())) (job.status.name) }
+        (job_actions::action_bar(&pages, name, job.status))
+        @if job.is_unknown { (unknown_box(&reading.summary(&election).0)) }
+        (job_actions::request_notices(&pages, &query, name, job))
         p {
             "One of the " a href={ "jobs?name=" (url_encode(name)) } { "jobs of " (name) } ". "
             (leader_sentence(&election))
         }
-        @if let Some(error) = &reading.error { p.problem { "Out of date: " (error) } }
         @if !job.details().is_empty() {
             @let class = match job.health() {
                 JobHealth::Paused => "paused",
@@ -108,6 +105,7 @@ pub(super) async fn job_page(
             };
             p.(class) #details { (details_with_progress(job, &job.details().join("; "))) }
         }
+        @if job.is_unknown { p.muted { "The counts and the runs below were read " (time_ago(job.age)) "." } }
         dl.facts #facts {
             div { dt { "Next run" } dd { (next_run(job)) } }
             div { dt { "Schedule" } dd { (job.status.timetable) } }
@@ -124,14 +122,14 @@ pub(super) async fn job_page(
         }
         h2 { "Last runs" }
         @if job.runs().next().is_none() {
-            p { "It has not run yet." }
+            p { @if job.is_unknown { "Unknown." } @else { "It has not run yet." } }
         } @else {
             table role="table" {
                 (table_header(&["Run", "Result", "Started", "Took", "Reason"]))
                 tbody role="rowgroup" { @for run in job.runs() { (run_row(run, job.status.host.as_deref())) } }
             }
         }
-        (job_actions::action_list(&pages, name, job.status))
+        (forms::read_only_hint(&pages, "trigger, stop, pause and resume"))
     };
     Ok(live_page(&pages, name, &job.status.name, &content))
 }
@@ -160,27 +158,13 @@ fn table_header(titles: &[&str]) -> Markup {
     }
 }
 
-fn job_icon(job: JobView<'_>) -> Markup {
-    status_icon(match job.health() {
-        JobHealth::Damaged
-        | JobHealth::Stalled
-        | JobHealth::Silenced
-        | JobHealth::Overdue
-        | JobHealth::Failing
-        | JobHealth::Behind => StatusIcon::Problem,
-        JobHealth::Paused => StatusIcon::Paused,
-        JobHealth::Healthy => StatusIcon::Healthy,
-        JobHealth::Removed => StatusIcon::Idle,
-    })
-}
-
 fn job_row(election: &str, job: JobView<'_>) -> Markup {
     let name = &job.status.name;
-    let last_run = job.runs().next();
+    let last_run = job.runs().next().filter(|_| !job.is_unknown);
     html! {
         tr role="row" id={ "job-" (url_encode(name)) } {
             th role="rowheader" scope="row" {
-                (job_icon(job)) a href=(link(election, name)) { (name) }
+                (status_icon(job.mark())) a href=(link(election, name)) { (name) }
                 span.address.muted { (job.status.timetable) }
             }
             td.bad[job.overdue().is_some()] role="cell" data-title="Next run" { (next_run(job)) }
@@ -191,7 +175,7 @@ fn job_row(election: &str, job: JobView<'_>) -> Markup {
                     @if run.state != RunState::Retrying {
                         span.address.muted { @if run.status.ended.is_none() { "started " } (time_ago(run.age())) }
                     }
-                } @else { "–" }
+                } @else if job.is_unknown { "unknown" } @else { "–" }
             }
             td role="cell" data-title="Details" { (details_with_progress(job, &job.report())) }
         }
@@ -199,6 +183,9 @@ fn job_row(election: &str, job: JobView<'_>) -> Markup {
 }
 
 fn next_run(job: JobView<'_>) -> Markup {
+    if job.is_unknown {
+        return html! { "unknown" };
+    }
     let Some(next) = job.next_due() else { return html! { "–" } };
     if let Some(obstacle) = job.obstacle() {
         return html! { (obstacle) };
@@ -215,8 +202,8 @@ fn details_with_progress(job: JobView<'_>, text: &str) -> Markup {
     let started = job.status.backfill_started;
     let left = job.status.backfill_left;
     html! {
-        (text)
-        @if left > 0 { progress value=(started) max=(started + left) aria-label="Backfill" {} }
+        (format_message(text))
+        @if left > 0 && !job.is_unknown { progress value=(started) max=(started + left) aria-label="Backfill" {} }
     }
 }
 

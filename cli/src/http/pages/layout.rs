@@ -10,7 +10,7 @@ use maud::{DOCTYPE, Markup, html};
 use crate::http::request::is_web_url;
 use crate::output::{format_live_duration, millis, store_time};
 use crate::view::problem::Problem;
-use crate::view::{ElectionSnapshot, ElectionState, RemainingLease};
+use crate::view::{ElectionSnapshot, Mark, RemainingLease};
 
 /// Wraps `content` in a complete HTML document. `events` is the URL of the stream that keeps the content up to date, if
 /// any. `source` is shown in the header, and names the table or the process that the data comes from.
@@ -40,6 +40,11 @@ pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, conten
             }
         }
     }
+}
+
+/// Makes a browser without JavaScript load the page again.
+pub(super) fn reload_without_script() -> Markup {
+    html! { noscript { meta http-equiv="refresh" content="5"; } }
 }
 
 pub(super) fn url_encode(text: &str) -> String {
@@ -92,21 +97,39 @@ pub(super) fn advertised_address(text: &str) -> Markup {
 
 /// Shows a message that was written for a terminal. Words in backticks, such as `` `scheduler` ``, become `<code>`.
 pub(super) fn format_message(text: &str) -> Markup {
-    let is_code_char =
-        |c: char| c.is_ascii_alphanumeric() || matches!(c, ' ' | '-' | '_' | ':' | '/' | '.' | '=' | '$' | '(' | ')');
-
     let mut parts = Vec::new();
-    let mut rest = text;
-    while let Some((before, after_backtick)) = rest.split_once(" `") {
-        let Some((code, after)) = after_backtick.split_once('`') else { break };
-        if code.is_empty() || !code.chars().all(is_code_char) {
-            break;
+    let mut plain_from = 0;
+    for (backtick, _) in text.match_indices('`') {
+        let begins_word = backtick == 0 || text[..backtick].ends_with([' ', '(']);
+        if backtick >= plain_from
+            && begins_word
+            && let Some(code) = code_before_backtick(&text[backtick + 1..])
+        {
+            parts.push((&text[plain_from..backtick], code));
+            plain_from = backtick + code.len() + 2;
         }
-        parts.push((before, code));
-        rest = after;
     }
 
-    html! { @for (before, word) in parts { (before) " " code { (word) } } (rest) }
+    html! { @for (before, word) in parts { (before) code { (word) } } (&text[plain_from..]) }
+}
+
+/// The start of `text` up to a closing backtick, if it looks like a word or a shell command. Names in a command are in
+/// single quotes, where they may have any character.
+fn code_before_backtick(text: &str) -> Option<&str> {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    for (index, character) in text.char_indices() {
+        match character {
+            _ if is_escaped => is_escaped = false,
+            '\'' => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            '\\' => is_escaped = true,
+            '`' => return Some(&text[..index]).filter(|code| !code.is_empty()),
+            _ if character.is_alphanumeric() || " -_:/.=$()".contains(character) => {}
+            _ => return None,
+        }
+    }
+    None
 }
 
 /// Shows a box that describes `problem`, with the advice below the description.
@@ -117,6 +140,11 @@ pub(super) fn problem_box(problem: &Problem) -> Markup {
             @if let Some(advice) = &problem.advice { ". " span.advice { (format_message(advice)) } }
         }
     }
+}
+
+/// Shows a box that says why a state is unknown. The page's script fetches the page again as long as it has such a box.
+pub(super) fn unknown_box(why: &str) -> Markup {
+    html! { p.problem #unknown data-retry { (format_message(why)) } }
 }
 
 /// Shows the age of the last heartbeat, even if the leader that sent it has died.
@@ -147,30 +175,14 @@ pub(super) fn percent(share: f64) -> String {
     format!("{:.2}%", share * 100.0)
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum StatusIcon {
-    Problem,
-    Paused,
-    Healthy,
-    Idle,
-}
-
-pub(super) fn election_icon(election: &ElectionSnapshot) -> Markup {
-    status_icon(match election.state {
-        _ if election.is_trouble() => StatusIcon::Problem,
-        _ if election.pause.is_some() || election.is_taken_out => StatusIcon::Paused,
-        ElectionState::Led => StatusIcon::Healthy,
-        _ => StatusIcon::Idle,
-    })
-}
-
-/// Draws `icon` as SVG. Each icon has its own shape, so that colour-blind users can tell the icons apart.
-pub(super) fn status_icon(icon: StatusIcon) -> Markup {
-    let (class, shape) = match icon {
-        StatusIcon::Problem => ("bad", "M6 1 11.5 11H.5Z"),
-        StatusIcon::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
-        StatusIcon::Healthy => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
-        StatusIcon::Idle => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
+/// Draws `mark` as SVG. Each mark has its own shape, so that colour-blind users can tell the marks apart.
+pub(super) fn status_icon(mark: Mark) -> Markup {
+    let (class, shape) = match mark {
+        Mark::Problem => ("bad", "M6 1 11.5 11H.5Z"),
+        Mark::Unknown => ("unknown", "M6 0 12 6 6 12 0 6ZM6 3 3 6 6 9 9 6Z"),
+        Mark::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
+        Mark::Healthy => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
+        Mark::Idle => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),
     };
     html! { svg.mark.(class) viewBox="0 0 12 12" aria-hidden="true" { path d=(shape) {} } }
 }

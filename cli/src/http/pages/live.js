@@ -4,10 +4,13 @@
 /** A stream that is silent for `SILENCE_MS` is broken or buffered by a proxy, so the script polls at `POLL_MS`. */
 const SILENCE_MS = 5000;
 const POLL_MS = 2000;
+/** For this long after the user has moved the pointer or typed, updates keep the user's target in its place. */
+const AIM_MS = 30000;
 
 const main = document.querySelector("main");
 const live = document.getElementById("live");
 const news = document.getElementById("news");
+const events = main.dataset.events;
 let loaded = performance.now();
 /** `heard` is the time of the stream's last event. `listened` is the time at which the script began to listen. */
 let heard = -Infinity;
@@ -15,6 +18,10 @@ let listened = performance.now();
 let source = null;
 let isLoading = false;
 let isStale = false;
+/** When the user last moved the pointer or typed, and which of the two it was. */
+let lastInput = { at: -Infinity, isKey: false };
+/** By how many pixels the page has been shifted up to keep a target in its place. */
+let shift = 0;
 
 /** Formats a duration in the same way as the server's `format_live_duration`. */
 function span(ms) {
@@ -60,12 +67,34 @@ function renew(leases) {
   tick();
 }
 
-/** Updates the DOM tree `old` to match `fresh`. Matching nodes are reused, which preserves focus and selection. */
+/**
+ * Identifies a node among its siblings. A link is never reused for another address, and neither is the text around it.
+ * @param {Node} node
+ * @returns {string}
+ */
+function keyOf(node) {
+  if (!(node instanceof Element)) return node.nodeName;
+  const link = node.matches("p, li") ? node.querySelector("a") : node;
+  return `${node.nodeName} ${node.id || (link?.getAttribute("href") ?? "")}`;
+}
+
+/**
+ * Whether `node` is a form in which the user is typing, or has typed.
+ * @param {Node} node
+ * @returns {boolean}
+ */
+function isBeingFilledIn(node) {
+  if (!(node instanceof HTMLFormElement)) return false;
+  const isEdited = (/** @type {HTMLInputElement} */ input) => input.value !== input.defaultValue;
+  return node.contains(document.activeElement) || [...node.querySelectorAll("input")].some(isEdited);
+}
+
+/**
+ * Updates the DOM tree `old` to match `fresh`. Matching nodes are reused, which preserves input, focus and selection.
+ * @param {Node} old
+ * @param {Node} fresh
+ */
 function patch(old, fresh) {
-  if (old.nodeName !== fresh.nodeName) {
-    old.replaceWith(fresh);
-    return;
-  }
   if (old.nodeType !== Node.ELEMENT_NODE) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
@@ -74,28 +103,67 @@ function patch(old, fresh) {
   if (old.nodeName === "DETAILS") fresh.open = old.open;
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  const known = new Map([...old.children].filter((child) => child.id).map((child) => [child.id, child]));
+
+  /** @type {Map<string, Node[]>} */
+  const unmatched = new Map();
+  for (const child of old.childNodes) {
+    const key = keyOf(child);
+    if (!unmatched.has(key)) unmatched.set(key, []);
+    unmatched.get(key).push(child);
+  }
+  const pairs = [...fresh.childNodes].map((child) => [unmatched.get(keyOf(child))?.shift(), child]);
+  for (const gone of [...unmatched.values()].flat()) if (!isBeingFilledIn(gone)) gone.remove();
+
   let next = old.firstChild;
-  for (const child of [...fresh.childNodes]) {
-    while (next?.id && !fresh.ownerDocument.getElementById(next.id)) {
-      const gone = next;
-      next = next.nextSibling;
-      gone.remove();
-    }
-    const same = child.id ? known.get(child.id) : next?.id ? null : next;
-    if (!same) {
-      old.insertBefore(child, next);
-    } else {
-      if (same === next) next = next.nextSibling;
-      else old.insertBefore(same, next);
-      patch(same, child);
-    }
+  for (const [same, child] of pairs) {
+    // Moving a node would take the focus away from it, so the other nodes move around it.
+    if (same && (same === next || same.contains(document.activeElement))) next = same.nextSibling;
+    else old.insertBefore(same ?? child, next);
+    if (same) patch(same, child);
   }
-  while (next) {
-    const gone = next;
-    next = next.nextSibling;
-    gone.remove();
-  }
+}
+
+/**
+ * The control that the user is aiming at or typing in, if any.
+ * @returns {Element | null}
+ */
+function target() {
+  if (performance.now() - lastInput.at > AIM_MS) return null;
+  const controls = ":is(a, button, input, summary)";
+  return main.querySelector(lastInput.isKey ? `${controls}:focus` : `${controls}:hover`) ?? main.querySelector("input:focus");
+}
+
+/**
+ * Shifts the page up by `pixels`, or down if that is negative. Padding makes room where scrolling is not enough.
+ * @param {number} pixels
+ */
+function shiftPage(pixels) {
+  const { style } = document.documentElement;
+  const wanted = scrollY + pixels - parseFloat(style.paddingTop || "0");
+  style.paddingTop = `${Math.max(-wanted, 0)}px`;
+  style.minHeight = `${Math.max(wanted, 0) + innerHeight}px`;
+  scrollTo(scrollX, Math.max(wanted, 0));
+  shift += pixels;
+}
+
+/** Undoes all shifts once the user has stopped aiming, because a shift can hide the problems at the top of the page. */
+function endShift() {
+  if (shift === 0 || performance.now() - lastInput.at <= AIM_MS) return;
+  shiftPage(-shift);
+  document.documentElement.removeAttribute("style");
+}
+
+/**
+ * Shows `fresh` in place of the page's content, without moving the user's target on the screen.
+ * @param {Element} fresh
+ */
+function update(fresh) {
+  const aimedAt = target();
+  const top = aimedAt?.getBoundingClientRect().top;
+  patch(main, fresh);
+
+  const moved = aimedAt?.isConnected ? aimedAt.getBoundingClientRect().top - top : 0;
+  if (Math.abs(moved) >= 1) shiftPage(moved);
 }
 
 function leaders() {
@@ -115,12 +183,13 @@ async function load() {
       const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
       // A response without the element `news` is not from this server. It may be a proxy's error page.
       if (!fresh.getElementById("news")) throw new Error("another page");
-      const [before, focused] = [leaders(), document.activeElement];
+      // A page that has waited for its subject needs the header, and perhaps the stream, of the real page.
+      const isStillWaiting = !fresh.getElementById("live") && fresh.querySelector("[data-retry]");
+      if (!events && !isStillWaiting) return location.reload();
+      const before = leaders();
       loaded = performance.now();
       document.title = fresh.title;
-      patch(main, fresh.querySelector("main"));
-      // Moving a row in the DOM takes the focus away from it, so restore the focus.
-      if (focused.isConnected && focused !== document.activeElement) focused.focus({ preventScroll: true });
+      update(fresh.querySelector("main"));
       tick();
       const changed = [...leaders()].filter(([name, leader]) => before.has(name) && before.get(name) !== leader);
       for (const place of main.querySelectorAll("[data-name]")) {
@@ -148,8 +217,14 @@ function watch() {
   if (!isLoading && now - loaded >= POLL_MS) load();
 }
 
+/** Fetches the page again while it says that something is unknown or missing. */
+function retry() {
+  const isDue = !document.hidden && !isLoading && performance.now() - loaded >= POLL_MS;
+  if (isDue && main.querySelector("[data-retry]")) load();
+}
+
 function follow() {
-  source = new EventSource(main.dataset.events);
+  source = new EventSource(events);
   const handlers = { alive: () => {}, changed: load, leases: (event) => renew(JSON.parse(event.data)) };
   for (const [name, handle] of Object.entries(handlers)) {
     source.addEventListener(name, (event) => {
@@ -171,7 +246,7 @@ async function submit(/** @type {SubmitEvent} */ event) {
   event.preventDefault();
   const form = event.target;
   const button = form.querySelector("button");
-  let error = "No answer from the server. Check whether the change was made before you try again.";
+  let error = "No answer from the server. Sending this form again does not do it twice.";
   button.disabled = true;
   try {
     const response = await fetch(form.action, { method: "POST", body: new URLSearchParams(new FormData(form)) });
@@ -190,14 +265,19 @@ async function submit(/** @type {SubmitEvent} */ event) {
 }
 
 document.querySelector("form.confirm")?.addEventListener("submit", submit);
+addEventListener("pointermove", () => (lastInput = { at: performance.now(), isKey: false }));
+addEventListener("keydown", () => (lastInput = { at: performance.now(), isKey: true }));
+setInterval(retry, 1000);
 
-if (main.dataset.events) {
+if (events) {
   follow();
   setInterval(tick, 200);
   setInterval(watch, 1000);
-  // The parameter `asked` makes the server confirm an action. Remove it after 10 s, so that the notice goes away.
+  setInterval(endShift, 1000);
+  // These parameters make the server show a notice about a form. Remove them after 10 s, so that the notice goes away.
   const address = new URL(location.href);
   address.searchParams.delete("asked");
+  address.searchParams.delete("form");
   setTimeout(() => history.replaceState(null, "", address), 10000);
   // Close the stream while the tab is hidden, because browsers allow only six connections to one server.
   document.addEventListener("visibilitychange", () => {

@@ -101,6 +101,7 @@ impl PageUpdateStream {
     fn on_tick(&mut self) -> Option<Event> {
         // Refresh the page's data in the background, and take the snapshots that are available now.
         let view = &self.pages.view;
+        view.discovery.look();
         let elections: Vec<ElectionSnapshot> = if let Some(name) = &self.election_name {
             view.refresh_soon(name);
             view.election(name).into_iter().collect()
@@ -110,10 +111,11 @@ impl PageUpdateStream {
             view.elections()
         };
 
-        // Missing heartbeats and a growing time without a leader cause no change notification. So the page reloads at
-        // each tick while such a problem lasts, and once more after it has ended.
+        // Missing heartbeats, overdue reads and a growing time without a leader cause no change notification. So the page
+        // reloads at each tick while such a problem lasts, and once more after it has ended.
         let is_vacant = |election: &ElectionSnapshot| self.election_name.is_some() && election.lease.is_none();
-        let has_problem = elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
+        let has_problem = view.has_failing_read()
+            || elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
         let must_reload = has_problem || self.had_problem;
         self.had_problem = has_problem;
         if must_reload {

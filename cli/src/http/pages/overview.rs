@@ -8,73 +8,77 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::layout::{
-    StatusIcon, advertised_address, election_icon, format_message, last_checked, last_heartbeat, lease_bar, page_frame,
-    status_icon, url_encode,
+    advertised_address, format_message, last_checked, last_heartbeat, lease_bar, page_frame, status_icon, unknown_box,
+    url_encode,
 };
 use super::page_state::{PageState, html_response};
+use super::search::Search;
 use super::{election_actions, jobs, shard_actions};
 use crate::http::request::QueryParams;
 use crate::view::groups::GroupReadResult;
-use crate::view::{self, ElectionSnapshot};
+use crate::view::{self, ElectionSnapshot, Mark};
 
 /// The maximum length of the list of problems, and of the list of pauses.
 const MAX_ALERTS: usize = 50;
 /// The maximum number of rows in one HTML table. Users find further elections by a search.
 const MAX_ROWS: usize = 500;
-/// The page has a search field if there are more elections than this.
-const SEARCH_THRESHOLD: usize = 15;
 /// How long the page waits for fresh data from DynamoDB. After this time it shows the data that the server has.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Html<String> {
-    let search = query.get("search").unwrap_or_default().trim();
+    let search = Search::new(&query);
 
-    pages.view.schedules.refresh_due();
-    let refresh = futures::future::join(pages.view.refresh_due(), pages.view.groups.refresh_due());
+    let view = &pages.view;
+    view.schedules.refresh_due();
+    let refresh = futures::future::join3(view.refresh_due(), view.groups.refresh_due(), view.discovery.refresh());
     _ = tokio::time::timeout(REFRESH_TIMEOUT, refresh).await;
-    let all = pages.view.elections();
-    let groups = pages.view.groups.latest();
-    let headline = view::headline(&all, &groups);
+    let error = view.error();
+    let all = view.elections();
+    let groups = view.groups.latest();
 
-    let has_search = all.len() > SEARCH_THRESHOLD || !search.is_empty();
-    let found = all.iter().filter(|election| election.name.contains(search));
+    let is_any_known =
+        all.iter().any(|election| !election.is_unreadable()) || groups.iter().any(|(_, reading)| reading.is_ok());
+    let headline = if error.is_some() && !is_any_known {
+        "The state of the table is unknown".to_owned()
+    } else {
+        view::headline(&all, &groups)
+    };
+
+    let found = all.iter().filter(|election| search.matches(&election.name));
     let (idle, active): (Vec<_>, Vec<_>) = found.partition(|election| election.is_idle());
-    let has_groups = groups.iter().any(|(name, _)| name.contains(search));
+    let has_groups = groups.iter().any(|(name, _)| search.matches(name));
 
     let content = html! {
         h1 { (headline) }
-        @if let Some(error) = pages.view.error() {
-            p.problem { "New elections may be missing, because the table can't be listed: " (format_message(&error)) }
+        @if let Some(error) = &error {
+            (unknown_box(&format!("The table can't be read, so names may be missing here: {error}")))
         }
-        (alert_list("troubles", StatusIcon::Problem, &problem_alerts(&all, &groups)))
-        (alert_list("troubles paused", StatusIcon::Paused, &pause_alerts(&all, &groups)))
-        @if has_search {
-            form.search role="search" {
-                label for="search" { "Name contains" }
-                input #search type="search" name="search" value=(search);
-                button { "Search" }
-            }
-        }
+        (alert_list("problems", "troubles", Mark::Problem, &problem_alerts(&all, &groups)))
+        (alert_list("pauses", "troubles paused", Mark::Paused, &pause_alerts(&all, &groups)))
+        (search.form(all.len() + groups.len(), None))
         @if !active.is_empty() { section #active { (tables(&pages, &active)) } }
-        @if active.is_empty() && idle.is_empty() && !has_groups {
+        @if active.is_empty() && idle.is_empty() && !has_groups && error.is_none() {
             p {
-                @if all.is_empty() {
+                @if all.is_empty() && groups.is_empty() {
                     "Nothing uses this table yet. If something should, check the table name and the Region."
                 } @else {
                     "No matches."
                 }
             }
         }
-        (super::shard_groups::overview(&groups, search))
+        (super::shard_groups::overview(&groups, &search))
         @if !idle.is_empty() {
             details #free open[!search.is_empty() || active.is_empty() && !has_groups] {
-                summary { (idle.len()) " not in use" }
+                summary {
+                    (idle.len()) " not in use"
+                    @if idle.iter().any(|election| election.is_unreadable()) { " at the last read" }
+                }
                 (tables(&pages, &idle))
             }
         }
-        @if let Some(text) = pages.view.scan_text() { p.muted #scan { (text) } }
+        @if let Some(text) = view.discovery.scan_text() { p.muted #scan { (text) } }
     };
-    html_response(page_frame(&headline, Some("events"), &pages.view.title, &content))
+    html_response(page_frame(&headline, Some("events"), &view.title, &content))
 }
 
 /// One line in the list of problems or of pauses.
@@ -106,7 +110,7 @@ fn problem_alerts<'a>(
     }
 
     for election in elections {
-        if election.state.is_trouble()
+        if election.needs_attention()
             && let Some(text) = problem_text(election)
         {
             alerts.push(AlertListItem { link: election_actions::link(election), name: &election.name, text });
@@ -147,11 +151,11 @@ fn pause_alerts<'a>(
     alerts
 }
 
-fn alert_list(class: &str, icon: StatusIcon, alerts: &[AlertListItem<'_>]) -> Markup {
+fn alert_list(id: &str, class: &str, icon: Mark, alerts: &[AlertListItem<'_>]) -> Markup {
     let omitted = alerts.len().saturating_sub(MAX_ALERTS);
     html! {
         @if !alerts.is_empty() {
-            ul.(class) {
+            ul class=(class) id=(id) {
                 @for alert in alerts.iter().take(MAX_ALERTS) {
                     li {
                         (status_icon(icon))
@@ -209,7 +213,7 @@ fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
         tr role="row" id={ "row-" (url_encode(&election.name)) } data-name=(election.name)
             data-leader=(election.leader_title().unwrap_or_else(|| leader_placeholder(election))) {
             th role="rowheader" scope="row" {
-                (election_icon(election)) a href=(election_actions::link(election)) { (election.name) }
+                (status_icon(election.mark())) a href=(election_actions::link(election)) { (election.name) }
                 @if let Some(jobs) = jobs::summary(pages, election) { span.address { (jobs) } }
             }
             @match &election.leader {

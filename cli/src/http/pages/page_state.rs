@@ -9,61 +9,74 @@ use maud::{Markup, html};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::layout;
+use super::layout::{self, format_message};
+use super::sent_forms::SentForms;
 use crate::http::api_state::ApiState;
 use crate::http::authorization::Authorizer;
 use crate::http::request::{ApiError, QueryParams};
-use crate::view::groups::Group;
+use crate::view::groups::GroupReadResult;
 use crate::view::schedules::TrackedSchedule;
-use crate::view::{ElectionSnapshot, View};
+use crate::view::{ElectionSnapshot, ReadFailure, View};
+
+const NO_SUCH_GROUP: &str = "there is no such group here";
 
 pub(super) struct PageState {
     pub(super) view: Arc<View>,
     pub(super) authorizer: Authorizer,
     /// The state of the election API, or `None` if this server has no such API.
     pub(super) api: Option<Arc<ApiState>>,
+    pub(super) sent_forms: SentForms,
     /// Each stream of live updates holds one of these permits.
     pub(super) stream_permits: Arc<Semaphore>,
     pub(super) closing: CancellationToken,
 }
 
 impl PageState {
+    /// The election that `?name=` names, as it was last read.
     pub(super) fn election(&self, query: &QueryParams) -> Result<ElectionSnapshot, ErrorPage> {
-        let election = query.get("name").and_then(|name| self.view.election(name));
-        election.ok_or_else(|| ErrorPage(StatusCode::NOT_FOUND, "There is no such election here.".to_owned()))
+        let name = query.get("name").unwrap_or_default();
+        self.view.election(name).ok_or_else(|| self.missing(name, "there is no such election here"))
     }
 
-    /// Reads the shard group that `?name=` names. Returns its name, a handle for changing it, and its state.
-    pub(super) async fn group<'a>(
-        &self,
-        query: &'a QueryParams,
-    ) -> Result<(&'a str, ShardAdmin, Arc<Group>), ErrorPage> {
-        let name = query.get("name").unwrap_or_default();
-        let admin = self.view.groups.admin(name);
-        let reading = self.view.groups.read(name).await;
-        let (Some(admin), Some(reading)) = (admin, reading) else { return Err(no_such_group()) };
+    /// Like [`election`](Self::election), but first performs the reads that are due.
+    pub(super) async fn fresh_election(&self, query: &QueryParams) -> Result<ElectionSnapshot, ErrorPage> {
+        self.view.refresh(query.get("name").unwrap_or_default()).await;
+        self.election(query)
+    }
 
-        match reading {
-            Ok(group) => Ok((name, admin, group)),
-            Err(error) => Err(ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("the group can't be read: {error}"))),
-        }
+    pub(super) async fn group(&self, name: &str) -> Result<GroupReadResult, ErrorPage> {
+        self.view.groups.read_for_page(name).await.ok_or_else(|| self.missing(name, NO_SUCH_GROUP))
+    }
+
+    pub(super) fn group_admin(&self, name: &str) -> Result<ShardAdmin, ErrorPage> {
+        self.view.groups.admin(name).ok_or_else(|| self.missing(name, NO_SUCH_GROUP))
     }
 
     pub(super) fn schedule(&self, query: &QueryParams) -> Result<(ElectionSnapshot, Arc<TrackedSchedule>), ErrorPage> {
         let election = self.election(query)?;
         let Some(schedule) = self.view.schedules.get(&election.name) else {
-            return Err(ErrorPage::new(StatusCode::NOT_FOUND, "this election has no jobs"));
+            return Err(self.missing(&election.name, "this election has no jobs"));
         };
         Ok((election, schedule))
     }
+
+    /// The page for a name that the view does not know. The view then looks for the name.
+    fn missing(&self, name: &str, message: &str) -> ErrorPage {
+        self.view.discovery.look_for(name);
+        match self.view.error() {
+            Some(failure) => ErrorPage::unreadable(&failure),
+            None => ErrorPage::not_found_yet(message),
+        }
+    }
 }
 
-pub(super) fn no_such_group() -> ErrorPage {
-    ErrorPage::new(StatusCode::NOT_FOUND, "there is no such group here")
+/// A page that reports an error.
+pub(super) struct ErrorPage {
+    status: StatusCode,
+    headline: String,
+    /// Whether the error can end by itself, so that the browser requests the page again.
+    is_retried: bool,
 }
-
-/// The status and the headline of a page that reports an error.
-pub(super) struct ErrorPage(pub(super) StatusCode, pub(super) String);
 
 impl From<ApiError> for ErrorPage {
     fn from(ApiError(status, message): ApiError) -> Self {
@@ -74,21 +87,37 @@ impl From<ApiError> for ErrorPage {
 impl ErrorPage {
     /// Turns an error message into a sentence, with a capital letter and a full stop.
     pub(super) fn new(status: StatusCode, message: &str) -> Self {
-        let mut sentence = format!("{message}.");
-        if let Some(first_letter) = sentence.get_mut(..1) {
+        let mut headline = format!("{message}.");
+        if let Some(first_letter) = headline.get_mut(..1) {
             first_letter.make_ascii_uppercase();
         }
-        Self(status, sentence)
+        Self { status, headline, is_retried: false }
+    }
+
+    /// For something that may still be created.
+    pub(super) fn not_found_yet(message: &str) -> Self {
+        Self { is_retried: true, ..Self::new(StatusCode::NOT_FOUND, message) }
+    }
+
+    pub(super) fn unreadable(failure: &ReadFailure) -> Self {
+        let message = format!("the table can't be read, so the state is unknown: {failure}");
+        Self { is_retried: true, ..Self::new(StatusCode::BAD_GATEWAY, &message) }
+    }
+
+    /// For the response to a submitted form, which the browser must not request again.
+    pub(super) fn without_retry(self) -> Self {
+        Self { is_retried: false, ..self }
     }
 }
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         let content = html! {
-            h1 { (self.1) }
+            h1 { (format_message(&self.headline)) }
+            @if self.is_retried { p.muted data-retry { "This page tries again by itself." (layout::reload_without_script()) } }
             p { a href="./" { "All elections" } }
         };
-        (self.0, html_response(layout::page_frame(&self.1, None, "", &content))).into_response()
+        (self.status, html_response(layout::page_frame(&self.headline, None, "", &content))).into_response()
     }
 }
 

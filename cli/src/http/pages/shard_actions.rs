@@ -1,25 +1,26 @@
-//! The actions that an operator can take on a shard or a whole group: their list, the confirmation form, and the form's
-//! handler.
+//! The actions that an operator can take on a shard or a whole group: their buttons, the confirmation form, and the
+//! form's handler.
 
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{Html, Redirect};
-use dynamo_elector::ErrorKind;
+use axum::http::StatusCode;
+use axum::response::Response;
+use dynamo_elector::shards::{ShardAdmin, ShardState};
 use maud::{Markup, html};
 
-use super::election_actions;
-use super::forms;
-use super::layout::{page_frame, url_encode};
-use super::page_state::{ErrorPage, PageState, html_response};
-use crate::http::listener::Peer;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, write_error};
+use super::layout::url_encode;
+use super::page_state::{ErrorPage, PageState};
+use super::shard::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::{self, Group, Shard};
+use crate::view::read_once;
 use crate::view::requests::RequestSubject;
 use crate::view::requests::shards::GroupChange;
+
+/// Says what the actions do, for a server that does not offer them.
+pub(super) const ACTIONS_TEXT: &str = "pause shards and change checkpoints";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ShardAction {
@@ -107,7 +108,7 @@ fn forms_for(shard: Option<&str>) -> &'static [ShardActionForm] {
 
 fn requested_form(query: &QueryParams) -> Result<&'static ShardActionForm, ErrorPage> {
     let form = forms_for(query.get("shard")).iter().find(|form| query.get("do") == Some(form.id));
-    form.ok_or_else(|| ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action"))
+    form.ok_or_else(forms::no_such_action)
 }
 
 /// The shard called `name`, or all shards of the group if `name` is `None`.
@@ -128,7 +129,13 @@ fn is_offered(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
 
 /// Shows the operators' latest requests for a group, or those that concern its `shard`, each with its result, unless that
 /// result no longer holds. `group` is `None` if the group can't be read.
-pub(super) fn request_notices(pages: &PageState, name: &str, shard: Option<&str>, group: Option<&Group>) -> Markup {
+pub(super) fn request_notices(
+    pages: &PageState,
+    query: &QueryParams,
+    name: &str,
+    shard: Option<&str>,
+    group: Option<&Group>,
+) -> Markup {
     let is_wanted = |subject: &RequestSubject| match subject {
         RequestSubject::Group { change, .. } => shard.is_none_or(|shard| change.concerns(shard)),
         _ => false,
@@ -140,87 +147,81 @@ pub(super) fn request_notices(pages: &PageState, name: &str, shard: Option<&str>
         }
         _ => true,
     });
-    election_actions::request_notices(&requests)
+    forms::request_notices(query, &requests)
 }
 
-/// The section "Operate" of a shard's or a group's page, with a link to the form of each action that is available now.
-pub(super) fn action_list(pages: &PageState, group: &Group, shard: Option<&str>) -> Markup {
-    html! {
-        h2 { "Operate" }
-        @if pages.authorizer.has_token() {
-            ul.actions #actions {
-                @for form in forms_for(shard).iter().filter(|form| is_offered(form.action, group, shard)) {
-                    li {
-                        @let parameters = query_string(&group.name, shard);
-                        a.button href={ "operate-shards?do=" (form.id) "&" (parameters) } { (form.title) "…" }
-                        span { (form.effect) }
-                    }
-                }
-            }
-        } @else {
-            p {
-                "Start this program with " code { "--api-token-file" }
-                " to pause shards and change checkpoints from here."
-            }
-        }
-    }
+/// The buttons of a shard's or a group's page. `group` is `None` if the group can't be read.
+pub(super) fn action_bar(pages: &PageState, name: &str, group: Option<&Group>, shard: Option<&str>) -> Markup {
+    let button = |&ShardActionForm { action, id, title, effect }: &ShardActionForm| {
+        let form = format!("operate-shards?do={id}&{}", query_string(name, shard));
+        let is_available = group.is_some_and(|group| is_offered(action, group, shard));
+        ActionButton { id, title, effect, link: is_available.then_some(form) }
+    };
+    forms::action_bar(pages, forms_for(shard).iter().map(button))
 }
 
-/// The page that asks the operator to confirm an action, and to enter the API token.
-pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Response, ErrorPage> {
     let form = requested_form(&query)?;
+    let name = query.get("name").unwrap_or_default();
     let shard = query.get("shard");
-    let (name, ..) = pages.group(&query).await?;
+
+    // The cached group may lack a pause that was made a moment ago, which would make the form outdated from the start.
+    let admin = pages.group_admin(name)?;
+    let status = read_once(admin.status()).await.map_err(|error| ErrorPage::unreadable(&error))?;
+    let group = Group::new(name, &status);
+    let mut checkpoint = None;
+    if let (ShardAction::SetCheckpoint | ShardAction::DeleteCheckpoint, Some(shard)) = (form.action, shard) {
+        let read = read_once(CheckpointFacts::read(&admin, shard)).await;
+        checkpoint = Some(read.map_err(|error| ErrorPage::unreadable(&error))?);
+    }
+
+    let facts = html! {
+        @if let Some(shard) = shard {
+            (shard_facts(&group, shard))
+        } @else {
+            div { dt { "Group" } dd { (group.summary()) } }
+            div { dt { "Paused" } dd { (group.names("paused").as_deref().unwrap_or("none")) } }
+        }
+        @if let Some(checkpoint) = &checkpoint { (checkpoint.render()) }
+    };
+    let fields = html! {
+        (hidden_field("do", form.id))
+        (hidden_field("name", name))
+        (hidden_field("revision", group.revision))
+        @if let Some(shard) = shard { (hidden_field("shard", shard)) }
+        @if let Some(checkpoint) = &checkpoint { (hidden_field("checkpoint", checkpoint.version())) }
+        @if form.action == ShardAction::SetCheckpoint {
+            label for="value" { "Value, as text" }
+            // The limit is a `pattern`, because with `maxlength` a browser would silently truncate a pasted value.
+            input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required
+                aria-describedby="limit";
+            p #limit .muted {
+                "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB."
+            }
+        } @else if form.action == ShardAction::SetCount {
+            (hidden_field("shards", group.shards.len()))
+            (forms::text_field("count", "Number of shards", "off", true))
+        }
+        (forms::unused_name_field())
+    };
 
     let title = match shard {
         Some(shard) => format!("{}: {shard} of {name}", form.title),
         None => format!("{}: {name}", form.title),
     };
-    let content = html! {
-        h1 { (title) }
-        p { (form.effect) }
-        form.confirm method="post" action="operate-shards" {
-            input type="hidden" name="do" value=(form.id);
-            input type="hidden" name="name" value=(name);
-            @if let Some(shard) = shard { input type="hidden" name="shard" value=(shard); }
-            @if form.action == ShardAction::SetCheckpoint {
-                label for="value" { "Value, as text" }
-                // The limit is a `pattern`, because with `maxlength` a browser would silently truncate a pasted value.
-                input #value type="text" name="value" autocomplete="off" pattern=".{1,256}" required
-                    aria-describedby="limit";
-                p #limit .muted {
-                    "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB."
-                }
-            } @else if form.action == ShardAction::SetCount {
-                (forms::text_field("count", "Number of shards", "off", true))
-            }
-            input type="text" name="by" autocomplete="username" hidden;
-            (forms::api_token_field())
-            button { (form.title) }
-            a.button href=(link(name, shard)) { "Cancel" }
-        }
-    };
-    Ok(html_response(page_frame(&title, None, &pages.view.title, &content)))
+    let back = link(name, shard);
+    let page = FormPage { title, effect: form.effect, facts, path: "operate-shards", fields, button: form.title, back };
+    Ok(page.render(&pages))
 }
 
-pub(super) async fn submit(
-    State(pages): State<Arc<PageState>>,
-    Extension(peer): Extension<Peer>,
-    headers: HeaderMap,
-    body: Body,
-) -> Result<Redirect, ErrorPage> {
-    let fields = forms::read_submitted(peer, &headers, body).await?;
-    let form = requested_form(&fields)?;
-    let shard = fields.get("shard");
-    pages.authorizer.check_token(fields.get("token")).await?;
-    let (name, admin, group) = pages.group(&fields).await?;
+pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, ErrorPage> {
+    let form = requested_form(&submitted.fields)?;
+    let name = submitted.fields.get("name").unwrap_or_default();
+    let shard = submitted.fields.get("shard");
+    let admin = pages.group_admin(name)?.as_of(submitted.field("revision")?);
 
-    let change = requested_change(form.action, &group, &fields)?;
-    let request = change.clone().store(&admin, name).await.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &error.to_string()),
-        ErrorKind::Held => ErrorPage::new(StatusCode::CONFLICT, &error.to_string()),
-        _ => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{error}. It may have been done, and is safe to repeat")),
-    })?;
+    let change = requested_change(form.action, &admin, &submitted).await?;
+    let request = change.clone().store(&admin, name).await.map_err(|error| write_error(&error))?;
 
     let title = match shard {
         Some(shard) => format!("{} (shard {shard}), requested", form.title),
@@ -228,27 +229,53 @@ pub(super) async fn submit(
     };
     let subject = RequestSubject::Group { title, change };
     let tracked = pages.view.requests.follow(name, subject, |wait| request.outcome(pages.view.locks.clone(), wait));
-    tracked.map_err(election_actions::too_many_requests)?;
-    Ok(Redirect::to(&link(name, shard)))
+    Ok(forms::result_page(link(name, shard), &tracked))
 }
 
-fn requested_change(action: ShardAction, group: &Group, fields: &QueryParams) -> Result<GroupChange, ErrorPage> {
-    let missing_field =
-        |what: &str| ErrorPage::new(StatusCode::BAD_REQUEST, &format!("the form has no {what}. Nothing was done"));
-    let field = |name: &str| fields.get(name).map(str::to_owned).ok_or_else(|| missing_field(name));
-    let shards = match fields.get("shard") {
-        Some(shard) => vec![shard.to_owned()],
-        None => group.shards.iter().filter(|shard| shard.state != "removing").map(|shard| shard.name.clone()).collect(),
-    };
-
+/// The change that a form asks for. Fails if the checkpoint or the count is no longer the one that the form has shown.
+async fn requested_change(
+    action: ShardAction,
+    admin: &ShardAdmin,
+    form: &SubmittedForm,
+) -> Result<GroupChange, ErrorPage> {
     Ok(match action {
-        ShardAction::Pause => GroupChange::Pause(shards),
-        ShardAction::Resume => GroupChange::Resume(shards),
-        ShardAction::SetCheckpoint => GroupChange::SetCheckpoint { shard: field("shard")?, value: field("value")? },
-        ShardAction::DeleteCheckpoint => GroupChange::DeleteCheckpoint { shard: field("shard")? },
+        ShardAction::Pause => GroupChange::Pause(chosen_shards(admin, form).await?),
+        ShardAction::Resume => GroupChange::Resume(chosen_shards(admin, form).await?),
+        ShardAction::SetCheckpoint => {
+            let shard = shard_with_seen_checkpoint(admin, form).await?;
+            GroupChange::SetCheckpoint { shard, value: form.field("value")? }
+        }
+        ShardAction::DeleteCheckpoint => {
+            GroupChange::DeleteCheckpoint { shard: shard_with_seen_checkpoint(admin, form).await? }
+        }
         ShardAction::SetCount => {
-            let count = fields.get("count").and_then(|count| count.trim().parse().ok());
-            GroupChange::SetCount(count.ok_or_else(|| missing_field("whole number of shards"))?)
+            let Some(count) = form.fields.get("count").and_then(|count| count.trim().parse().ok()) else {
+                let message = "the form has no whole number of shards. Nothing was done";
+                return Err(ErrorPage::new(StatusCode::BAD_REQUEST, message));
+            };
+            let map = admin.map().await.map_err(|error| write_error(&error))?;
+            if map.shards().count() != form.field::<usize>("shards")? {
+                return Err(outdated("the count has changed since you were asked"));
+            }
+            GroupChange::SetCount(count)
         }
     })
+}
+
+/// The form's shard, or else all shards of the group.
+async fn chosen_shards(admin: &ShardAdmin, form: &SubmittedForm) -> Result<Vec<String>, ErrorPage> {
+    if let Some(shard) = form.fields.get("shard") {
+        return Ok(vec![shard.to_owned()]);
+    }
+    let map = admin.map().await.map_err(|error| write_error(&error))?;
+    Ok(map.shards().filter(|shard| shard.state != ShardState::Removing).map(|shard| shard.name).collect())
+}
+
+async fn shard_with_seen_checkpoint(admin: &ShardAdmin, form: &SubmittedForm) -> Result<String, ErrorPage> {
+    let shard: String = form.field("shard")?;
+    let checkpoint = CheckpointFacts::read(admin, &shard).await.map_err(|error| write_error(&error))?;
+    if checkpoint.version() != form.field::<String>("checkpoint")? {
+        return Err(outdated("the checkpoint has changed since you were asked"));
+    }
+    Ok(shard)
 }

@@ -7,11 +7,13 @@ use axum::response::Html;
 use maud::{Markup, html};
 
 use super::charts::{COLOURS, owner_class};
-use super::layout::{StatusIcon, advertised_address, format_message, page_frame, percent, problem_box, status_icon};
-use super::page_state::{ErrorPage, PageState, html_response, no_such_group};
-use super::shard_actions::{action_list, link, request_notices};
+use super::forms;
+use super::layout::{advertised_address, page_frame, percent, problem_box, status_icon, unknown_box};
+use super::page_state::{ErrorPage, PageState, html_response};
+use super::search::Search;
+use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use crate::http::request::QueryParams;
-use crate::view::groups::{Group, GroupReadResult, Member, Shard, problem};
+use crate::view::groups::{Group, GroupReadResult, Member, Shard, mark};
 
 /// In a group of up to this many shards, each shard gets a tile with its name. Larger groups are drawn as SVG rows.
 const MAX_TILES: usize = 256;
@@ -20,17 +22,21 @@ const SHARDS_PER_ROW: usize = 100;
 const STATE_SYMBOLS: [(&str, &str); 5] =
     [("unowned", "○"), ("failing", "▲"), ("moving", "→"), ("paused", "‖"), ("removing", "×")];
 
-pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Markup {
-    let found: Vec<_> = groups.iter().filter(|(name, _)| name.contains(search)).collect();
+pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &Search<'_>) -> Markup {
+    let found: Vec<_> = groups.iter().filter(|(name, _)| search.matches(name)).collect();
     html! {
         @if !found.is_empty() {
             h2 { "Shards" }
             ul #groups {
                 @for (name, reading) in found {
                     li {
-                        (group_icon(reading))
+                        (status_icon(mark(reading)))
                         a href=(link(name, None)) { (name) }
-                        @if let Ok(group) = reading { " " span.muted { (group.summary()) } (share_bar(group)) }
+                        " "
+                        @match reading {
+                            Ok(group) => { span.muted { (group.summary()) } (share_bar(group)) }
+                            Err(_) => { span.muted { "unknown" } }
+                        }
                     }
                 }
             }
@@ -38,41 +44,35 @@ pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &str) -> Ma
     }
 }
 
-fn group_icon(reading: &GroupReadResult) -> Markup {
-    status_icon(match reading {
-        _ if problem(reading).is_some() => StatusIcon::Problem,
-        Ok(group) if group.names("paused").is_some() => StatusIcon::Paused,
-        _ => StatusIcon::Healthy,
-    })
-}
-
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
-    let reading = pages.view.groups.read(name).await.ok_or_else(no_such_group)?;
+    let reading = pages.group(name).await?;
+    let group = reading.as_deref().ok();
 
     let content = html! {
         h1 { (name) }
-        (request_notices(&pages, name, None, reading.as_deref().ok()))
-        @match &reading {
-            Err(error) => p.problem { "The group can't be read: " (format_message(error)) },
-            Ok(group) => {
-                p #summary { (group.summary()) }
-                @for problem in &group.problems { (problem_box(problem)) }
-                @if let Some(names) = group.names("paused") { p.paused { "Paused by an operator: " (names) } }
-                section #map {
-                    h2 { "Shards by owner" }
-                    @if group.shards.len() <= MAX_TILES { (shard_tiles(group)) } @else { (shard_rows(group)) }
-                    form.search #find action="shard" {
-                        input type="hidden" name="name" value=(name);
-                        label for="shard" { "Shard" }
-                        input #shard type="text" name="shard" autocomplete="off" required;
-                        button { "Open" }
-                    }
-                }
-                @if !group.members.is_empty() { section #members { h2 { "Members" } (member_table(group)) } }
-                section #operate { (action_list(&pages, group, None)) }
+        (action_bar(&pages, name, group, None))
+        @if let Err(why) = &reading { (unknown_box(why)) }
+        (request_notices(&pages, &query, name, None, group))
+        @if let Some(group) = group {
+            p #summary { (group.summary()) }
+            @for problem in &group.problems { (problem_box(problem)) }
+            @if let Some(names) = group.names("paused") { p.paused { "Paused by an operator: " (names) } }
+            section #map {
+                h2 { "Shards by owner" }
+                @if group.shards.len() <= MAX_TILES { (shard_tiles(group)) } @else { (shard_rows(group)) }
             }
         }
+        form.search #find action="shard" {
+            input type="hidden" name="name" value=(name);
+            label for="shard" { "Shard" }
+            input #shard type="text" name="shard" autocomplete="off" required;
+            button { "Open" }
+        }
+        @if let Some(group) = group.filter(|group| !group.members.is_empty()) {
+            section #members { h2 { "Members" } (member_table(group)) }
+        }
+        (forms::read_only_hint(&pages, ACTIONS_TEXT))
     };
     Ok(html_response(page_frame(&format!("{name} · Shards"), Some("events"), &pages.view.title, &content)))
 }

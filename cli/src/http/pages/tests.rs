@@ -8,6 +8,7 @@ use super::charts::{term_colours, timeline};
 use super::layout::{advertised_address, format_message};
 use super::page_state::html_response;
 use crate::view::Term;
+use crate::view::record::unlock_command;
 
 /// A term that began `began` seconds ago. Unless it is still running, its lease expired `ended` seconds ago.
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {
@@ -47,6 +48,20 @@ fn only_plain_words_in_backticks_become_code() {
     assert_eq!(advice, "grant the policy <code>scheduler</code>, or run <code>table policy</code>.");
     for (text, expected) in [("a`b`c ` d", "a`b`c ` d"), ("web `<b>` leads", "web `&lt;b&gt;` leads")] {
         assert_eq!(format_message(text).into_string(), expected);
+    }
+}
+
+#[test]
+fn command_in_backticks_becomes_code_whatever_the_name() {
+    for name in ["billing", "team@eu", "nightly billing", "größe", "it's", "a`b", "a `b` c"] {
+        let command = unlock_command(name, "web-1", Some(7));
+
+        let advice = format_message(&format!("Run `{command}` or `retire`."));
+
+        assert_eq!(
+            advice.into_string(),
+            html! { "Run " code { (command) } " or " code { "retire" } "." }.into_string()
+        );
     }
 }
 

@@ -13,6 +13,10 @@ pub(crate) fn slot_name(group: &str, slot: u32) -> String {
     format!("{group}{SLOT}{slot}")
 }
 
+pub(crate) fn map_name(group: &str) -> String {
+    format!("{group}{MAP}")
+}
+
 /// If `record` is the map of a shard group, returns the key of that group.
 pub(crate) fn group_of_map(record: &LockRecord) -> Option<Key> {
     let name = record.key().partition();
@@ -48,7 +52,7 @@ pub(crate) fn with_partition(key: &Key, partition: &str) -> Key {
 }
 
 pub(crate) async fn is_group(locks: &LockClient, name: &str) -> Result<bool, Error> {
-    match locks.get(format!("{name}{MAP}")).await {
+    match locks.get(map_name(name)).await {
         Ok(map) => Ok(map.is_some_and(|map| map.is_of_shards())),
         // The IAM policy for an election gives no access to a map, and the map's name may not be a valid key.
         Err(error) if matches!(error.kind(), ErrorKind::AccessDenied | ErrorKind::InvalidInput) => Ok(false),

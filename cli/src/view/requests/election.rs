@@ -17,7 +17,7 @@ use crate::output::{ago, ms_since, shell_quote};
 use crate::supervisor::AncestorLeases;
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::non_election_names::hint_at_other_kind;
-use crate::view::record::{author, title_of};
+use crate::view::record::{author, is_lock, title_of};
 use crate::view::same_name::{SameNameGroup, hint_at_working_group, working_group_text};
 use crate::view::slow_stop;
 
@@ -62,6 +62,9 @@ pub(crate) struct ElectionRequest {
     /// The fencing token of the term that the operator has seen. A later leader is not asked to hand off.
     #[serde(skip)]
     pub(crate) term: Option<u64>,
+    /// The count of pauses that the operator has seen. A later pause is not ended, and its resume is not undone.
+    #[serde(skip)]
+    pub(crate) pause_count: Option<u64>,
 }
 
 /// The outcome of a request, with the state of the election's record from which the outcome was determined.
@@ -117,6 +120,9 @@ impl ElectionRequest {
         }
         if let Some(term) = self.term {
             operator = operator.only_term(term);
+        }
+        if let Some(count) = self.pause_count {
+            operator = operator.only_pause_count(count);
         }
 
         let mut runner = ElectionRequestRunner { locks, key, request: self, pause_id, wait };
@@ -223,7 +229,7 @@ impl ElectionRequestRunner {
             ),
             SameNameGroup::Working => {
                 let group = working_group_text(self.key.partition());
-                RequestOutcome::refused(ErrorKind::Refused, format!("{message}, but {group}"))
+                RequestOutcome::incomplete(OutcomeKind::PartlyDone, format!("{message}, but {group}"))
             }
         }
     }
@@ -274,9 +280,17 @@ impl ElectionRequestRunner {
                 LeaderReaction::Expired => {
                     break RequestOutcome::new(status, format!("{paused}; the lease of {leader} has expired"));
                 }
+                // A third-party client writes no fencing token, and ignores the pause even after it has released the lock.
+                LeaderReaction::Ignores if is_lock(&record) && record.fencing_token().is_some() => {
+                    let paused = if status == OutcomeKind::Done { "paused" } else { &paused };
+                    break RequestOutcome::incomplete(
+                        OutcomeKind::HolderGoesOn,
+                        format!("{paused}; the holder goes on: {}", why_ignored(&record)),
+                    );
+                }
                 LeaderReaction::Ignores => {
-                    break RequestOutcome::refused(
-                        ErrorKind::Refused,
+                    break RequestOutcome::incomplete(
+                        OutcomeKind::PartlyDone,
                         format!("{paused}, but {}", why_ignored(&record)),
                     );
                 }

@@ -1,12 +1,40 @@
 //! Requests that concern one scheduled job.
 
+use std::time::SystemTime;
+
 use dynamo_elector::schedule::{Cancellation, JobPause, JobStatus, ScheduleAdmin};
 use dynamo_elector::{Error, ErrorKind};
+use uuid::Uuid;
 
 use super::job_pause::wait_until_stopped;
 use super::outcome::{OutcomeKind, RequestOutcome};
 use super::schedule_target::ScheduleTarget;
 use super::wait::RequestWait;
+
+/// What an operator saw of a job when a page or `top` asked for a confirmation.
+#[derive(Debug, Clone)]
+pub(crate) struct SeenJob {
+    /// A random id of that confirmation, by which the request is stored at most once.
+    pub(crate) request_id: u32,
+    /// When the job's pause began.
+    pub(crate) paused_since: Option<SystemTime>,
+    /// The job's open runs and pending triggers, as [`ScheduleAdmin::cancel_runs`] takes them.
+    pub(crate) runs: Vec<String>,
+}
+
+impl SeenJob {
+    pub(crate) fn new(job: &JobStatus) -> Self {
+        // The latest trigger stands for all triggers, which keeps the list short enough for a form.
+        let open_runs = job.open.iter().map(|run| run.run.clone());
+        let (mut triggered, others): (Vec<_>, Vec<_>) = open_runs.partition(|run| run.starts_with("trigger-"));
+        let last_trigger = job.last_trigger.clone().or(triggered.pop());
+        Self {
+            request_id: Uuid::new_v4().as_fields().0,
+            paused_since: job.paused.as_ref().map(|pause| pause.since),
+            runs: others.into_iter().chain(last_trigger).collect(),
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobAction {
@@ -47,6 +75,29 @@ impl JobAction {
             Self::Cancel => StoredJobAction::Cancel(admin.cancel(job).await?),
         };
         Ok(JobRequest { schedule: schedule.clone(), job: job.to_owned(), stored })
+    }
+
+    /// Like [`store`](Self::store), but at most once, and only for the pause or the runs that the operator has `seen`.
+    /// Fails with [`ErrorKind::Refused`] otherwise.
+    pub(crate) async fn store_as_seen(
+        self,
+        schedule: &ScheduleTarget,
+        job: &str,
+        by: &str,
+        reason: &str,
+        seen: &SeenJob,
+    ) -> Result<JobRequest, Error> {
+        let schedule = ScheduleTarget { admin: schedule.admin.once(seen.request_id), ..schedule.clone() };
+        let stored = match self {
+            Self::Trigger | Self::Pause => return self.store(&schedule, job, by, reason).await,
+            Self::Resume => {
+                // No pause has begun at the epoch, so an operator who has seen no pause ends none.
+                schedule.admin.end_pause_since(job, seen.paused_since.unwrap_or(SystemTime::UNIX_EPOCH)).await?;
+                StoredJobAction::Resume { resumed_jobs: vec![job.to_owned()] }
+            }
+            Self::Cancel => StoredJobAction::Cancel(schedule.admin.cancel_runs(job, &seen.runs).await?),
+        };
+        Ok(JobRequest { schedule, job: job.to_owned(), stored })
     }
 }
 

@@ -19,6 +19,12 @@ pub(crate) enum OutcomeKind {
     InProgress,
     /// Something else happened instead: the wrong candidate leads, or another operator has undone the request.
     Overtaken,
+    /// A lock is paused. Its holder goes on, as the holder of a lock always does.
+    #[serde(rename = "refused")]
+    HolderGoesOn,
+    /// The request is stored, but it does not reach all the work that it is meant for.
+    #[serde(rename = "refused")]
+    PartlyDone,
     /// The effect will not happen.
     Refused,
     /// An error leaves it unknown whether the effect will happen.
@@ -56,6 +62,11 @@ impl RequestOutcome {
         Self { status: OutcomeKind::Refused, message: message.into(), error_kind: Some(kind.as_str()) }
     }
 
+    /// For a request that is stored, although work goes on. Scripts see a refusal, because they must not rely on a stop.
+    pub(super) fn incomplete(status: OutcomeKind, message: impl Into<String>) -> Self {
+        Self { status, ..Self::refused(ErrorKind::Refused, message) }
+    }
+
     pub(crate) fn failed(error: &anyhow::Error) -> Self {
         let ErrorText { kind, message } = error.into();
         Self { status: OutcomeKind::Failed, message, error_kind: Some(kind) }
@@ -71,14 +82,19 @@ impl RequestOutcome {
     }
 
     pub(crate) fn is_problem(&self) -> bool {
-        matches!(self.status, OutcomeKind::Overtaken | OutcomeKind::Refused | OutcomeKind::Failed)
+        matches!(
+            self.status,
+            OutcomeKind::Overtaken | OutcomeKind::PartlyDone | OutcomeKind::Refused | OutcomeKind::Failed
+        )
     }
 
     pub(crate) fn exit_code(&self) -> u8 {
         match self.status {
             OutcomeKind::Done | OutcomeKind::Accepted => 0,
             OutcomeKind::AlreadyPaused => exit::ALREADY_PAUSED,
-            OutcomeKind::Overtaken | OutcomeKind::Refused => exit::UNCHANGED,
+            OutcomeKind::Overtaken | OutcomeKind::HolderGoesOn | OutcomeKind::PartlyDone | OutcomeKind::Refused => {
+                exit::UNCHANGED
+            }
             OutcomeKind::InProgress | OutcomeKind::Failed => exit::UNKNOWN,
         }
     }
@@ -91,6 +107,8 @@ impl RequestOutcome {
             OutcomeKind::Accepted => "Accepted",
             OutcomeKind::InProgress => "In progress",
             OutcomeKind::Overtaken => "Not done",
+            OutcomeKind::HolderGoesOn => "Stored",
+            OutcomeKind::PartlyDone => "Partly done",
             OutcomeKind::Refused => "Refused",
             OutcomeKind::Failed => "Failed",
         };

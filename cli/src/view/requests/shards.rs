@@ -132,7 +132,7 @@ impl GroupRequest {
             self.group,
             shell_quote(&self.group)
         );
-        Ok(RequestOutcome::refused(ErrorKind::Refused, message))
+        Ok(RequestOutcome::incomplete(OutcomeKind::PartlyDone, message))
     }
 
     /// Waits until no live member owns any of the shards that `must_stop` returns. That proves that their work has

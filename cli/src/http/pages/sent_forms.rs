@@ -1,0 +1,41 @@
+//! Remembers which forms have acted, so that a form that is sent again does not act again.
+//!
+//! This memory ends with the process. A form that reaches another process is held back by the table instead: a job's
+//! request is stored with the form's id, and other requests name the term or the pause that the form has shown.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use uuid::Uuid;
+
+/// How many forms are remembered. Only forms with the right API token count.
+const CAPACITY: usize = 10_000;
+
+/// `None` until the form has acted. The mutex is held while it acts, so that a second copy waits for the result.
+pub(super) type FormSlot = Arc<tokio::sync::Mutex<Option<SentForm>>>;
+
+pub(super) struct SentForm {
+    /// A hash of the form's fields.
+    pub(super) content: u64,
+    /// The address of the page that shows the result.
+    pub(super) page: String,
+}
+
+#[derive(Default)]
+pub(super) struct SentForms(Mutex<VecDeque<(Uuid, FormSlot)>>);
+
+impl SentForms {
+    pub(super) fn slot(&self, id: Uuid) -> FormSlot {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, slot)) = slots.iter().rfind(|(known, _)| *known == id) {
+            return Arc::clone(slot);
+        }
+
+        if slots.len() == CAPACITY {
+            slots.pop_front();
+        }
+        let slot = FormSlot::default();
+        slots.push_back((id, Arc::clone(&slot)));
+        slot
+    }
+}

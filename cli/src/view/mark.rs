@@ -1,0 +1,11 @@
+//! The mark beside the name of an election, a job or a shard group. The pages draw it as an icon, and `top` as a symbol.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Problem,
+    Unknown,
+    Paused,
+    /// Only for work that is known to run, or to start when it is due.
+    Healthy,
+    Idle,
+}
