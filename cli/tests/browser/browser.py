@@ -29,13 +29,13 @@ def request(url: str, body: object = None, method: str | None = None, **headers:
         raise
 
 
-def wait_for(what: str, condition):
+def wait_for(what: str, condition, seconds: int = 30):
     """Returns the first result that is true."""
-    deadline = time.monotonic() + 30
+    deadline = time.monotonic() + seconds
     while not (result := condition()):
         if time.monotonic() > deadline:
-            sys.exit(f"{what}: not in 30 s")
-        time.sleep(0.02)
+            sys.exit(f"{what}: not in {seconds} s")
+        time.sleep(0.05)
     return result
 
 
@@ -84,6 +84,28 @@ class Browser:
     def go(self, tab: str, url: str) -> None:
         self.call("window", {"handle": tab})
         self.call("url", {"url": url})
+
+    def close_tab(self, tab: str) -> None:
+        self.call("window", {"handle": tab})
+        others = request(f"http://127.0.0.1:{self.port}/{self.session}window", method="DELETE")["value"]
+        self.call("window", {"handle": others[0]})
+
+    def text(self, tab: str, selector: str = "main") -> str:
+        """The text of all elements that match."""
+        script = "return [...document.querySelectorAll(arguments[0])].map((place) => place.textContent).join(' ')"
+        return self.run(tab, script, selector)
+
+    def count(self, tab: str, selector: str) -> int:
+        return self.run(tab, "return document.querySelectorAll(arguments[0]).length", selector)
+
+    def centre(self, tab: str, selector: str) -> list[int]:
+        """Where an element is in the window."""
+        script = """const { x, y, width, height } = document.querySelector(arguments[0]).getBoundingClientRect();
+            return [Math.round(x + width / 2), Math.round(y + height / 2)]"""
+        return self.run(tab, script, selector)
+
+    def mouse(self, *actions: dict) -> None:
+        self.call("actions", {"actions": [{"type": "pointer", "id": "mouse", "actions": list(actions)}]})
 
     def tool(self, command: str, **parameters: object) -> dict:
         """A command of the browser's own protocol, for the present tab."""

@@ -54,10 +54,20 @@ class Fleet:
         assert done.returncode == 0 or (words[0], done.returncode) == ("list", 1), done  # 1: trouble, or no job yet
         return done.stdout
 
-    def ui(self, *words: str) -> str:
-        address = f"127.0.0.1:{free_port()}"
-        self.start("ui", "ui", "--listen", address, "--api-token-file", self.place / "token", *words)
-        wait_for("the pages", lambda: "pages on" in (self.place / "log").read_text())
+    def run(self, *words: str, statuses: Sequence[int] = (0,)) -> str:
+        """Runs a command of another operator. Returns its output."""
+        done = subprocess.run([*self.words, *words], check=False, capture_output=True, text=True)
+        assert done.returncode in statuses, done
+        return done.stdout
+
+    def ui(self, owner: str = "ui", table: Sequence[str] = (), environment: dict[str, str] | None = None) -> str:
+        """`table` has the options of another way to the table. Returns the URL, as soon as the server responds."""
+        address, log = f"127.0.0.1:{free_port()}", self.place / "log"
+        words = [self.words[0], *table] if table else self.words
+        words = [*words, "ui", "--listen", address, "--api-token-file", self.place / "token"]
+        process = self.processes[owner] = subprocess.Popen(words, stderr=log.open("a"), env=environment)
+        wait_for("the pages", lambda: f"{address}/ui/" in log.read_text() or process.poll() is not None)
+        assert process.poll() is None, f"`ui` has exited with {process.returncode}"
         return f"http://{address}"
 
     def kill(self, owner: str) -> None:
