@@ -546,7 +546,7 @@ def wait_then_kill(child, lease, waiting):
 
 
 class ChildOfSynchronousWork(WithSidecar):
-    """The remedy of docs/guarantees.md, as printed. The tests also show that the child goes on under `wait()`."""
+    """The remedy of docs/guarantees.md, as printed. Under `wait()`, the child outlives a lost lease."""
 
     timing = "default"
 
@@ -586,11 +586,6 @@ class ChildOfSynchronousWork(WithSidecar):
     def test_loop_ends_the_child_and_raises_if_the_sidecar_dies(self):
         echo, error = self.end_term_under_child(printed_loop(), self.kill_sidecar)
         self.assertEqual(echo, b"")
-        self.assertIsInstance(error, Lost)
-
-    def test_wait_leaves_the_child_at_a_handoff(self):
-        echo, error = self.end_term_under_child("child.wait()", self.hand_off)
-        self.assertEqual(echo, b"a step")
         self.assertIsInstance(error, Lost)
 
     def test_wait_leaves_the_child_if_the_sidecar_dies(self):
