@@ -210,7 +210,7 @@ def save(database, lease, job, state):
 
 def sql(fleet):
     """The page on Python links to the statement in the Rust guide."""
-    (statement,) = re.findall(r"UPDATE jobs SET [^`]+", (ROOT / "docs/guide.md").read_text())
+    (statement,) = re.findall(r"UPDATE jobs SET state [^`]+", (ROOT / "docs/guide.md").read_text())
     with contextlib.closing(sqlite3.connect(fleet.path / "jobs.db")) as database:
         database.executescript("""
             CREATE TABLE jobs (id TEXT PRIMARY KEY, state TEXT);
