@@ -13,7 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from fleet import PROGRAM, wait_for
-from python_scripts import PRELUDE, new_fleet, report
+from python_scripts import GEVENT, PRELUDE, new_fleet, report
 
 #: In seconds.
 STEP = 20
@@ -120,12 +120,12 @@ def operate(fleet, *words):
     return fleet.start("operator", PROGRAM, *words)
 
 
-def wait_for_end_reason(fleet):
-    """Returns why the first term has ended."""
+def wait_for_end_reason(fleet, token=1):
+    """Returns why the term with this fencing token has ended."""
 
     def read():
         terms = json.loads(fleet.run("history", "k", "--json").stdout)["terms"]
-        return next(term["end_reason"] for term in terms if term["fencing_token"] == 1)
+        return next(term["end_reason"] for term in terms if term["fencing_token"] == token)
 
     return wait_for("the history", read)
 
@@ -307,6 +307,40 @@ def uncaught_exception_is_a_failure(sidecar):
     assert end_reason_without_a_release(sidecar, "raise KeyError") == "work_failed"
 
 
+#: Followers that block until the file `stop` exists, so that they stop without having read their grant.
+BLOCKED_FOLLOWERS = {
+    "gevent": f"""{GEVENT}{PRELUDE}
+leader = Elector().lead('k', lambda term: term.stopping.wait())
+time.sleep(10); say('blocked')
+while not os.path.exists('stop'): hang(1)
+leader.stop()
+""",
+    "asyncio": f"""{PRELUDE}
+async def main():
+    leader = AsyncElector().lead('k', lambda term: term.stopping.wait())
+    await asyncio.sleep(10); say('blocked')
+    while not os.path.exists('stop'): hang(1)
+    await leader.stop(); os._exit(0)
+asyncio.run(main())
+""",
+}
+
+
+def term_that_crosses_a_stop_is_no_failure(client):
+    with new_fleet() as fleet:
+        leader = start(fleet, "a", PROGRAMS["threads"], "term.stopping.wait()")
+        wait_for_entry(fleet, "begin")
+        follower = start(fleet, "b", BLOCKED_FOLLOWERS[client])
+        wait_for_entry(fleet, "blocked")
+        leader.terminate()
+        wait_for("the next term", lambda: '"fencing_token":2' in fleet.run("status", "k", "--json").stdout, PATIENCE)
+
+        (fleet.replica("b") / "stop").touch()
+
+        assert follower.wait(PATIENCE) == 0
+        assert wait_for_end_reason(fleet, token=2) != "work_failed"
+
+
 def cases():
     """Yields the name and the function of each case."""
 
@@ -333,6 +367,8 @@ def cases():
         yield case(ordinary_exit_is_no_failure, sidecar, ending)
     for sidecar in SIDECARS:
         yield case(uncaught_exception_is_a_failure, sidecar)
+    for client in BLOCKED_FOLLOWERS:
+        yield case(term_that_crosses_a_stop_is_no_failure, client)
 
 
 def main(texts):

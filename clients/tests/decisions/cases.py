@@ -498,8 +498,16 @@ LEADING = [
         call="lead",
         acquire={0: grant(after=1.5)},
         stop_at=1,
-        differs={"threads": "0 acquire, 1 done, 1.5 release", "asyncio": "0 acquire, 1 done, 1.5 release"},
-        why=LEAVES_TO_KEEPER,
+    ),
+    Case(
+        "stop waits a second for the end of the request",
+        "step",
+        "0 acquire, 2 done, 5 release",
+        call="lead",
+        acquire={0: grant(after=5)},
+        stop_at=1,
+        differs={"node": "0 acquire, 2 done"},
+        why="Node then closes the connection, which would keep its process alive.",
     ),
     Case(
         "term that is ending already runs no work, and the next term does",
