@@ -1,8 +1,13 @@
 //! Edits of unnamed lines make new jobs without end. What `cron` keeps for the old jobs must not grow with them.
 
+use dynamo_elector::schedule::ScheduleAdmin;
+use dynamo_elector::{Embedded, LockClient, Timing};
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range, assert_lacks};
 use dynamo_elector_rig::cli::{Server, wait_for};
+use dynamo_elector_rig::simulated::support::raw;
 use rustix::process::Signal;
+use serde_json::Value;
+use tokio::runtime::Runtime;
 
 use crate::cron_support::{reload, start_cron};
 use crate::support::output;
@@ -46,6 +51,50 @@ fn series_stop_growing_with_reloads() {
         assert_contains(&metrics, &format!(r#"job_name="{kept}"#));
     }
     assert_eq!(metrics.matches("# HELP scheduled_job_paused ").count(), 1);
+}
+
+async fn control_record(engine: &Embedded) -> Option<Value> {
+    let record = raw(engine, "e#schedule").await?;
+    Some(serde_json::from_str(record["scheduleState"].as_s().unwrap()).unwrap())
+}
+
+/// The names of a version's jobs, once the control record lists them.
+async fn names_of_version(engine: &Embedded, version: usize) -> Option<Vec<String>> {
+    let mut names: Vec<String> = serde_json::from_value(control_record(engine).await?["jobs"].take()).ok()?;
+    names.retain(|name| name.starts_with(&format!("v{version}-")));
+    (names.len() == LINES).then_some(names)
+}
+
+#[test]
+#[ignore = "long: the gate runs it"]
+fn control_record_stops_growing_with_reloads() {
+    /// An operator pauses and resumes so many jobs of each version, and cancels their backfills.
+    const OPERATED_JOBS: usize = 3;
+    let (place, cron) = start_cron(&crontab(0), &["--timing", "economy"]);
+    place.wait_for_line("output", "leading");
+    let runtime = Runtime::new().unwrap();
+    let _in_runtime = runtime.enter();
+    let engine = Embedded::open(place.file()).unwrap();
+    let locks = runtime.block_on(LockClient::embedded(&engine, "locks").timing(Timing::economy()).build()).unwrap();
+    let admin = ScheduleAdmin::new(&locks, "e").unwrap();
+
+    for version in 1..=100 {
+        reload(&place, &cron, &crontab(version));
+        let names = wait_for("the new jobs", || runtime.block_on(names_of_version(&engine, version)));
+        for name in &names[..OPERATED_JOBS] {
+            runtime.block_on(admin.pause(name, "ada", "test")).unwrap();
+            runtime.block_on(admin.resume(name)).unwrap();
+            runtime.block_on(admin.cancel_backfill(name)).unwrap();
+        }
+    }
+
+    // Beside the current and the remembered jobs, 100 forgotten jobs may keep a pause that the leader has not applied.
+    let limit = OPERATED_JOBS * (1 + KEPT_JOBS / LINES) + 100;
+    let control = runtime.block_on(control_record(&engine)).unwrap();
+    println!("the control record has {} bytes", control.to_string().len());
+    for map in ["resumed", "pauses", "cancelled"] {
+        assert_in_range(map, control[map].as_object().map_or(0, |entries| entries.len()), ..=limit);
+    }
 }
 
 #[test]

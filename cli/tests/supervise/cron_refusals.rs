@@ -17,21 +17,33 @@ fn start_with_variable(crontab: &str, variable: &str, zone: &str) -> (Place, Run
     (place, cron)
 }
 
-#[test]
-fn ambiguous_crontab_is_refused_with_its_line_and_cure() {
-    for (crontab, line, cure) in [
-        ("TZ=Asia/Tokyo\n0 2 * * * true", 2, ADVICE),
-        ("0 2 * * * true\nCRON_TZ=Asia/Tokyo", 1, ADVICE),
-        ("#: name=bill\n# 0 2 * * * ./bill\n@hourly true", 2, "write ##:"),
-        ("@hourly true #: delivery=at-least-once", 1, "on a `#:` line above"),
-    ] {
-        let _case = case!(crontab);
-        let (place, mut cron) = start_with_variable(crontab, "TZ", "UTC");
+#[track_caller]
+fn assert_refused(crontab: &str, line: usize, cure: &str) {
+    let (place, mut cron) = start_with_variable(crontab, "TZ", "UTC");
 
-        assert_contains(place.run("cron crontab --dry-run").ends_with(1).stdout, cure);
-        assert_eq!(cron.code(), exit::OWN_ERROR);
-        assert_contains(place.wait_for_line("output", &format!("crontab:{line}: ")), cure);
-    }
+    assert_contains(place.run("cron crontab --dry-run").ends_with(1).stdout, cure);
+    assert_eq!(cron.code(), exit::OWN_ERROR);
+    assert_contains(place.wait_for_line("output", &format!("crontab:{line}: ")), cure);
+}
+
+#[test]
+fn job_below_the_variable_tz_is_refused() {
+    assert_refused("TZ=Asia/Tokyo\n0 2 * * * true", 2, ADVICE);
+}
+
+#[test]
+fn zone_below_the_last_job_is_refused() {
+    assert_refused("0 2 * * * true\nCRON_TZ=Asia/Tokyo", 1, ADVICE);
+}
+
+#[test]
+fn job_that_is_commented_out_below_its_options_is_refused() {
+    assert_refused("#: name=bill\n# 0 2 * * * ./bill\n@hourly true", 2, "write ##:");
+}
+
+#[test]
+fn options_after_a_command_are_refused() {
+    assert_refused("@hourly true #: delivery=at-least-once", 1, "on a `#:` line above");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Bash, Caller, Place, Running, exit, wait_until};
 use rustix::process::Signal;
 
+use crate::cron_support::UNTIL_GO;
 use crate::support::{assert_fails, with_script, wrapped};
 
 fn start_once(place: &Place, key: &str, script: &str) -> Running {
@@ -97,6 +98,20 @@ fn command_that_exits_with_zero_after_a_sighup_runs_again() {
 
     assert_eq!(start_once(&place, "v1", "echo >> runs").code(), 0);
     assert_eq!(place.lines("runs").len(), 2);
+}
+
+#[test]
+fn sighup_under_nohup_does_not_keep_the_key_from_being_stored() {
+    let place = Place::new();
+    let lock = with_script(&place, "lock migrate --once v1", &format!("echo >> runs; {UNTIL_GO}"));
+    let mut lock = place.logged(wrapped(&place, &["nohup"], &lock));
+    place.wait_for_line("runs", "");
+
+    lock.signal(Signal::HUP);
+    place.write("go", "");
+    assert_eq!(lock.code(), 0);
+
+    assert_eq!(start_once(&place, "v1", "false").code(), 0);
 }
 
 /// The shell ignores SIGHUP and stays alive, so no process gets that signal. The command only sees its input end.

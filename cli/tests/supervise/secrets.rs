@@ -47,6 +47,42 @@ fn cron_shows_commands_only_in_a_dry_run() {
 }
 
 #[test]
+fn commands_hooks_and_checks_of_other_verbs_are_not_logged() {
+    let work = "-- sh -c $works";
+
+    for (line, last_message) in [
+        (format!("lock e --stop-timeout 100ms {work}"), "background processes were killed"),
+        (format!("run e --on-lost $fails --check $fails --check-every 100ms {work}"), "--on-lost has ended"),
+        (format!("run e --on-elected $fails {work}"), "--on-elected has ended"),
+        (format!("run e --shards 1 --rebalance-delay 0 --http unix:socket {work}"), "exit code 1"),
+        ("serve e --listen unix:socket --on-elected $fails".to_owned(), "--on-elected has ended"),
+    ] {
+        let _case = case!(line);
+        let remote = Remote::start();
+        let place = &remote.place;
+        let mut command = remote.command(&["-vv"]);
+        command.args(line.split(' ').map(|word| match word {
+            "$fails" => format!("false {SECRET}"),
+            // The background process is still running when the command fails, so the log names it.
+            "$works" => format!("sh -c 'sleep 100; true {SECRET}' & sleep 1; false {SECRET}"),
+            word => word.to_owned(),
+        }));
+        command.env("AWS_SECRET_ACCESS_KEY", SECRET).env("AWS_SESSION_TOKEN", SECRET).env("DB_PASSWORD", SECRET);
+
+        let _program = place.logged(command);
+
+        place.wait_for_line("output", last_message);
+        assert_lacks(output(place), SECRET);
+        if line.contains("unix:socket") {
+            let server = Server::Unix(place.path().join("socket"));
+            for path in ["/metrics", "/readyz", "/v1/status", "/ui/"] {
+                assert_lacks(server.get(path).body, SECRET);
+            }
+        }
+    }
+}
+
+#[test]
 fn command_line_in_place_of_a_program_is_not_repeated() {
     let place = Place::new();
     let assignment = format!("PGPASSWORD={SECRET}");

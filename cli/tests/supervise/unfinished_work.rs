@@ -51,6 +51,26 @@ fn failed_command_keeps_its_status() {
     run_bash(&Place::with_table(), "lock k", "tail -f /dev/null & exit 3").ends_with(3);
 }
 
+#[test]
+fn service_that_leaves_a_process_has_not_failed() {
+    let place = Place::new();
+    let script = "echo >> runs; tail -f /dev/null &";
+
+    let _run = place.logged(with_script(&place, "run k --restart never --stop-timeout 200ms", script));
+
+    wait_until("the second term", || place.lines("runs").len() >= 2);
+}
+
+#[test]
+fn output_through_tee_is_complete_and_a_success() {
+    let place = Place::with_table();
+
+    let done = run_bash(&place, "lock k", &format!("{THROUGH_TEE}; echo deployed")).ok();
+
+    assert_eq!(done.stdout, "deployed\n");
+    assert_eq!(place.lines("log"), ["deployed"]);
+}
+
 /// A subshell whose `sleep` was terminated would take its next step at once.
 #[test]
 fn delayed_step_does_not_run_early() {
