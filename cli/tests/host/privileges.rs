@@ -238,7 +238,7 @@ fn background_process_that_cannot_be_killed_fails_livez_and_keeps_the_lease() {
     assert_eq!(place.state("e"), "held");
 
     end_act(&place);
-    assert_eq!(supervisor.code(), 0);
+    assert_eq!(supervisor.code(), exit::OWN_ERROR, "the background work has not finished in time");
     assert_eq!(place.state("e"), "released");
 }
 
