@@ -109,7 +109,7 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
     const COMMAND_STATUS: HelpEntry = ("0 to 121", "The command's own exit status");
     const FAILED: HelpEntry = ("125", "A wrong setting, a missing table or permission, or an internal failure");
     const FAILED_OR_UNFINISHED: HelpEntry =
-        ("125", "A wrong setting, a missing table or permission, an internal failure, or unfinished background work");
+        ("125", "A wrong setting, a missing table or permission, an internal failure, or unfinished work");
     const NO_COMMAND: HelpEntry = ("126, 127", "The command is not executable, or does not exist");
     const SIGNAL: HelpEntry = ("128 + N", "Signal N killed the command, or stopped dynamo-elector while it waited");
     const STOPPED: HelpEntry = ("0", "Stopped by a signal");
