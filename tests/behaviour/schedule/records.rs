@@ -6,7 +6,7 @@ use aws_sdk_dynamodb::types::AttributeValue;
 
 use super::*;
 use crate::checks::{Requests, assert_lacks};
-use crate::support::{Lines, delete, number, put, restore, text};
+use crate::support::{Lines, billed_size, delete, number, put, restore, text};
 
 #[tokio::test(start_paused = true)]
 async fn run_costs_two_writes_and_idle_schedule_one_read_for_each_poll() {
@@ -45,19 +45,8 @@ async fn record_of_usual_job_stays_below_one_write_unit() {
     clock.advance(DAY * 20).await;
 
     let record = raw(&locks.engine, "customer-billing#job#nightly-billing").await.unwrap();
-    assert_in_range("the bytes of the job's record", size_of(&AttributeValue::M(record)), 800..=1_000);
+    assert_in_range("the bytes of the job's record", billed_size(&AttributeValue::M(record)), 800..=1_000);
     shut_down(service).await.unwrap();
-}
-
-/// The size of a value, by the rules for DynamoDB's capacity units.
-fn size_of(value: &AttributeValue) -> usize {
-    match value {
-        AttributeValue::S(text) => text.len(),
-        AttributeValue::N(number) => number.len() / 2 + 2,
-        AttributeValue::M(map) => 3 + map.iter().map(|(name, value)| name.len() + size_of(value) + 1).sum::<usize>(),
-        AttributeValue::L(list) => 3 + list.iter().map(|value| size_of(value) + 1).sum::<usize>(),
-        _ => 1,
-    }
 }
 
 #[tokio::test(start_paused = true)]

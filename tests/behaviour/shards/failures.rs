@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::shards::{Shard, ShardAdmin, Shards};
 use dynamo_elector::testing::{Fault, ScriptedGroup};
 
 use super::client;
 use crate::checks::{assert_in_range, is_update};
 use crate::fleet::{Fleet, until};
-use crate::support::{key_of, sleep};
+use crate::support::{billed_size, key_of, raw, sleep};
 
 async fn is_failing(admin: &ShardAdmin, shard: &str) -> bool {
     let members = admin.status().await.unwrap().members;
@@ -114,4 +115,20 @@ async fn member_that_has_given_its_failing_shards_away_still_says_why() {
     let members = fleet.admin().status().await.unwrap().members;
     let limited = members.iter().find(|member| member.is_limited).expect("a member must be limited");
     assert_eq!(limited.failure.as_ref().unwrap().reason, "no disk", "{members:?}");
+}
+
+/// DynamoDB charges one write unit for each KB of the record that a heartbeat writes.
+#[tokio::test(start_paused = true)]
+async fn record_of_a_member_with_many_long_failures_stays_within_one_write_unit() {
+    let task_arn = "arn:aws:ecs:eu-central-1:123456789012:task/production/0123456789abcdef0123456789abcdef";
+    let group = ScriptedGroup::new("g", |_| async { Err("x".repeat(500).into()) }).await.unwrap();
+    let names = (0..12).map(|number| format!("{number:047}"));
+    let _member = group.join(|member| member.initial_names(names).member_name(task_arn)).await.unwrap();
+    sleep(20_000).await;
+
+    let member = group.admin().status().await.unwrap().members.remove(0);
+    let record = raw(group.engine(), &format!("g#member#{}", member.slot)).await.unwrap();
+
+    assert_eq!(member.failing_count, 12);
+    assert_in_range("the bytes of the member's record", billed_size(&AttributeValue::M(record)), 600..=1_024);
 }

@@ -74,6 +74,20 @@ pub fn raw(engine: &Embedded, key: &str) -> impl Future<Output = Option<Item>> {
     }
 }
 
+/// The size of a value, by the rules for DynamoDB's capacity units.
+pub fn billed_size(value: &AttributeValue) -> usize {
+    match value {
+        AttributeValue::S(text) => text.len(),
+        AttributeValue::B(bytes) => bytes.as_ref().len(),
+        AttributeValue::N(number) => number.len() / 2 + 2,
+        AttributeValue::M(map) => {
+            3 + map.iter().map(|(name, value)| name.len() + billed_size(value) + 1).sum::<usize>()
+        }
+        AttributeValue::L(list) => 3 + list.iter().map(|value| billed_size(value) + 1).sum::<usize>(),
+        _ => 1,
+    }
+}
+
 /// Reads one attribute of the item `job`, which must exist.
 #[track_caller]
 pub fn attribute(engine: &Embedded, name: &str) -> impl Future<Output = Option<AttributeValue>> {
