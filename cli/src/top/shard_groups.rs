@@ -10,6 +10,9 @@ use crate::output::escape;
 use crate::view::groups::{Group, GroupReadResult, mark, problem};
 
 const BAR_WIDTH: usize = 20;
+const INDENT: &str = "    ";
+/// A long problem is cut after this many lines, so that it leaves room for the other groups.
+const MAX_PROBLEM_LINES: usize = 3;
 
 /// Draws the groups at the bottom of `area`, or at its top if a group has a problem. Returns the rest of the area, for
 /// the table of elections.
@@ -24,11 +27,12 @@ pub(super) fn draw(
     }
 
     // Reserve a row for each election and for the table's header, but at most half of the area.
+    let width = usize::from(area.width);
     let height = usize::from(area.height);
     let available = if election_count == 0 { height } else { height - (election_count + 1).min(height / 2) };
-    let mut lines = group_lines(groups, true);
+    let mut lines = group_lines(groups, true, width);
     if lines.len() > available {
-        lines = group_lines(groups, false);
+        lines = group_lines(groups, false, width);
     }
 
     let used = if election_count == 0 { available } else { lines.len().min(available) };
@@ -46,7 +50,7 @@ pub(super) fn draw(
 
 /// Lists the groups, with problems first. With `has_bars`, each member gets a line with a bar. Otherwise the members'
 /// shard counts are appended to the group's own line.
-fn group_lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line<'static>> {
+fn group_lines(groups: &[(String, GroupReadResult)], has_bars: bool, width: usize) -> Vec<Line<'static>> {
     let mut groups: Vec<_> = groups.iter().collect();
     groups.sort_by_key(|(_, reading)| problem(reading).is_none());
 
@@ -61,7 +65,9 @@ fn group_lines(groups: &[(String, GroupReadResult)], has_bars: bool) -> Vec<Line
         lines.push(title);
 
         if let Some(text) = problem_with_advice(reading) {
-            lines.push(Line::from(format!("    {}", escape(&text))).red());
+            for part in wrap(&escape(&text), width.saturating_sub(INDENT.len())).into_iter().take(MAX_PROBLEM_LINES) {
+                lines.push(Line::from(format!("{INDENT}{part}")).red());
+            }
         }
         if has_bars && let Ok(group) = reading {
             lines.extend(member_bars(group));
@@ -78,10 +84,25 @@ fn problem_with_advice(reading: &GroupReadResult) -> Option<String> {
     }
 }
 
+/// Breaks `text` at spaces into lines of at most `width` characters. A longer word gets a line of its own.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < width => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
+
 fn member_bars(group: &Group) -> impl Iterator<Item = Line<'static>> {
     group.members.iter().map(|member| {
         let bar = "━".repeat((member.shards * BAR_WIDTH).div_ceil(group.shards.len().max(1)));
         let title = escape(&member.title());
-        Line::from(format!("    {bar:╌<BAR_WIDTH$} {:>5}  {:<7}  {title}", member.shards, member.state))
+        Line::from(format!("{INDENT}{bar:╌<BAR_WIDTH$} {:>5}  {:<7}  {title}", member.shards, member.state))
     })
 }

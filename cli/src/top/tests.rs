@@ -182,6 +182,22 @@ async fn groups_show_shares_and_unowned_shards() {
 }
 
 #[tokio::test]
+async fn narrow_screen_says_why_a_shard_fails() {
+    let locks = LockClient::embedded(&Embedded::in_memory().unwrap(), "locks").build().await.unwrap();
+    let builder = Shards::builder(&locks, "orders").count(1).rebalance_delay(Duration::ZERO);
+    let member = builder.member_name("web-3").build().unwrap();
+    tokio::spawn(async move { member.run(|_| async { Err("the database does not respond".into()) }).await });
+    let view = View::new("table".to_owned(), &locks);
+    view.groups.set(&locks, [("orders".to_owned(), "orders".into())]);
+    let mut screen = ElectionsScreen::new(view);
+
+    wait_for_text(&mut screen, "Shard 0 last failed at").await;
+
+    let text = render(&mut screen, 80, 24);
+    assert!(text.contains("the database does not respond"), "{text}");
+}
+
+#[tokio::test]
 async fn keys_select_sort_and_quit() {
     let (view, _leader) = view().await;
     let mut screen = ElectionsScreen::new(view);
@@ -330,6 +346,6 @@ async fn confirmation_of_a_resume_spares_a_later_pause() {
 
     screen.press(KeyEvent::from(KeyCode::Char('y')));
 
-    wait_for_text(&mut screen, "Refused: bill: bob has paused").await;
+    wait_for_text(&mut screen, "has a later pause by bob").await;
     assert_eq!(admin.job("bill").await.unwrap().unwrap().paused.unwrap().by, "bob");
 }
