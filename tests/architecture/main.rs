@@ -69,9 +69,10 @@ fn restricted_apis_are_used_only_where_allowed() {
         }
 
         if module != "clock" {
-            // Schedules, checkpoints and records have wall-clock times in their API, so their files may name
-            // `SystemTime`.
-            let may_name_type = module == "schedule" || ["shards/admin.rs", "store/format/record.rs"].contains(&file);
+            // Schedules, checkpoints, shards' failures and records have wall-clock times in their API, so their files
+            // may name `SystemTime`.
+            let files_with_times = ["shards/admin.rs", "shards/status.rs", "store/format/record.rs"];
+            let may_name_type = module == "schedule" || files_with_times.contains(&file);
             let wall_clock = if may_name_type { "SystemTime::now" } else { "SystemTime" };
             assert_unused(file, code, wall_clock, "only the module `clock` may read a clock");
             assert_unused(file, code, "std::time::Instant", "only the module `clock` may read a clock");

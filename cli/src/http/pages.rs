@@ -6,7 +6,7 @@
 //! | How does an open page stay up to date? | [`live_updates`] |
 //! | Which elections need attention? | [`overview`] |
 //! | What has happened in one election? | [`election`], [`charts`] |
-//! | Who owns which shard, and how old is its checkpoint? | [`shard_groups`], [`shard`] |
+//! | Who owns which shard, and how old is its checkpoint? | [`shard_groups`], [`shard`], [`shard_facts`] |
 //! | What is the state of the scheduled jobs? | [`jobs`] |
 //! | How does an operator make changes? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
 //! | Why does a form act only once? | [`sent_forms`] |
@@ -28,6 +28,7 @@ mod search;
 mod sent_forms;
 mod shard;
 mod shard_actions;
+mod shard_facts;
 mod shard_groups;
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,9 @@ const MAX_ROWS: usize = 200;
 /// A link to the list of an election's jobs, whose text sums up their state. Returns `None` if the election has no
 /// schedule.
 pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<Markup> {
-    let (text, _) = pages.view.schedules.get(&election.name)?.latest().summary(election);
+    let jobs = pages.view.schedules.get(&election.name)?.latest();
+    let text =
+        if jobs.error.is_some() { "The state of the jobs is unknown".to_owned() } else { jobs.summary(election).0 };
     Some(html! { a href={ "jobs?name=" (url_encode(&election.name)) } { (text) } })
 }
 

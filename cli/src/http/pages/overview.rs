@@ -38,10 +38,11 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
 
     let is_any_known =
         all.iter().any(|election| !election.is_unreadable()) || groups.iter().any(|(_, reading)| reading.is_ok());
-    let headline = if error.is_some() && !is_any_known {
-        "The state of the table is unknown".to_owned()
+    // In an outage, a list of problems would only repeat the table's error for each name.
+    let (headline, problems) = if error.is_some() && !is_any_known {
+        ("The state of the table is unknown".to_owned(), Vec::new())
     } else {
-        view::headline(&all, &groups)
+        (view::headline(&all, &groups), problem_alerts(&all, &groups))
     };
 
     let found = all.iter().filter(|election| search.matches(&election.name));
@@ -53,7 +54,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         @if let Some(error) = &error {
             (unknown_box(&format!("The table can't be read, so names may be missing here: {error}")))
         }
-        (alert_list("problems", "troubles", Mark::Problem, &problem_alerts(&all, &groups)))
+        (alert_list("problems", "troubles", Mark::Problem, &problems))
         (alert_list("pauses", "troubles paused", Mark::Paused, &pause_alerts(&all, &groups)))
         (search.form(all.len() + groups.len(), None))
         @if !active.is_empty() { section #active { (tables(&pages, &active)) } }

@@ -1,21 +1,18 @@
 //! The page of one shard: its state, its owner, its last failure, and the size and age of its checkpoint.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::extract::State;
 use axum::response::Html;
-use dynamo_elector::Error;
-use dynamo_elector::shards::{ShardAdmin, ShardFailure};
-use maud::{Markup, html};
+use maud::html;
 
 use super::forms;
-use super::layout::{page_frame, time_of_day, unknown_box};
+use super::layout::{page_frame, unknown_box};
 use super::page_state::{ErrorPage, PageState, html_response};
 use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
+use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::Group;
-use crate::view::job::since;
 use crate::view::read_once;
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
@@ -57,52 +54,4 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         (forms::read_only_hint(&pages, ACTIONS_TEXT))
     };
     Ok(html_response(page_frame(&title, Some("events"), &pages.view.title, &content)))
-}
-
-/// Shows the state and the owner of a shard.
-pub(super) fn shard_facts(group: &Group, name: &str) -> Markup {
-    let shard = group.shards.iter().find(|shard| shard.name == name);
-    let owner = group.member(shard.and_then(|shard| shard.slot));
-    html! {
-        div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }
-        div { dt { "Owner" } dd { @if let Some(owner) = owner { (owner.title()) } @else { "none" } } }
-    }
-}
-
-/// The size and age of a shard's checkpoint, and the failure that is stored with it. The value is not shown, because pages
-/// are readable without the API token.
-pub(super) struct CheckpointFacts {
-    bytes: Option<usize>,
-    saved_at: Option<SystemTime>,
-    failure: Option<ShardFailure>,
-}
-
-impl CheckpointFacts {
-    pub(super) async fn read(admin: &ShardAdmin, shard: &str) -> Result<Self, Error> {
-        let (value, saved_at, failure) =
-            tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard), admin.last_failure(shard))?;
-        Ok(Self { bytes: value.map(|value| value.len()), saved_at, failure })
-    }
-
-    /// A text that changes when the checkpoint is saved or deleted.
-    pub(super) fn version(&self) -> String {
-        let Some(bytes) = self.bytes else { return "none".to_owned() };
-        let saved_at = self.saved_at.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-        format!("{bytes}-{}", saved_at.unwrap_or_default().as_micros())
-    }
-
-    pub(super) fn render(&self) -> Markup {
-        html! {
-            div { dt { "Checkpoint" } dd { @if let Some(bytes) = self.bytes { (bytes) " bytes" } @else { "none" } } }
-            @if let Some(age) = self.saved_at.map(since) {
-                div { dt { "Saved" } dd { (time_of_day(age)) } }
-            }
-            @if let Some(failure) = &self.failure {
-                div {
-                    dt { "Last failure" }
-                    dd { (time_of_day(since(failure.at))) " on " (failure.member) ": " (failure.reason) }
-                }
-            }
-        }
-    }
 }

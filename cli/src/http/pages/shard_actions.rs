@@ -12,7 +12,7 @@ use maud::{Markup, html};
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, write_error};
 use super::layout::url_encode;
 use super::page_state::{ErrorPage, PageState};
-use super::shard::{CheckpointFacts, shard_facts};
+use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::{self, Group, Shard};
 use crate::view::read_once;
@@ -206,7 +206,7 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
     };
 
     let title = match shard {
-        Some(shard) => format!("{}: {shard} of {name}", form.title),
+        Some(shard) => format!("{}: shard {shard} of {name}", form.title),
         None => format!("{}: {name}", form.title),
     };
     let back = link(name, shard);

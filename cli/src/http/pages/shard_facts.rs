@@ -1,0 +1,59 @@
+//! What the page and the forms of a shard say about that shard.
+
+use std::time::SystemTime;
+
+use dynamo_elector::Error;
+use dynamo_elector::shards::{ShardAdmin, ShardFailure};
+use maud::{Markup, html};
+
+use super::layout::time_of_day;
+use crate::view::groups::Group;
+use crate::view::job::since;
+
+/// Shows the state and the owner of a shard.
+pub(super) fn shard_facts(group: &Group, name: &str) -> Markup {
+    let shard = group.shards.iter().find(|shard| shard.name == name);
+    let owner = group.member(shard.and_then(|shard| shard.slot));
+    html! {
+        div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }
+        div { dt { "Owner" } dd { @if let Some(owner) = owner { (owner.title()) } @else { "none" } } }
+    }
+}
+
+/// The size and age of a shard's checkpoint, and the failure that is stored with it. The value is not shown, because pages
+/// are readable without the API token.
+pub(super) struct CheckpointFacts {
+    bytes: Option<usize>,
+    saved_at: Option<SystemTime>,
+    failure: Option<ShardFailure>,
+}
+
+impl CheckpointFacts {
+    pub(super) async fn read(admin: &ShardAdmin, shard: &str) -> Result<Self, Error> {
+        let (value, saved_at, failure) =
+            tokio::try_join!(admin.checkpoint(shard), admin.checkpoint_saved_at(shard), admin.last_failure(shard))?;
+        Ok(Self { bytes: value.map(|value| value.len()), saved_at, failure })
+    }
+
+    /// A text that changes when the checkpoint is saved or deleted.
+    pub(super) fn version(&self) -> String {
+        let Some(bytes) = self.bytes else { return "none".to_owned() };
+        let saved_at = self.saved_at.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        format!("{bytes}-{}", saved_at.unwrap_or_default().as_micros())
+    }
+
+    pub(super) fn render(&self) -> Markup {
+        html! {
+            div { dt { "Checkpoint" } dd { @if let Some(bytes) = self.bytes { (bytes) " bytes" } @else { "none" } } }
+            @if let Some(age) = self.saved_at.map(since) {
+                div { dt { "Saved" } dd { (time_of_day(age)) } }
+            }
+            @if let Some(failure) = &self.failure {
+                div {
+                    dt { "Last failure" }
+                    dd { (time_of_day(since(failure.at))) " on " (failure.member) ": " (failure.reason) }
+                }
+            }
+        }
+    }
+}
