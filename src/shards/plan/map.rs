@@ -205,7 +205,7 @@ pub(crate) struct GroupMap {
     /// Whether any work in this group has saved a new checkpoint (G9). This tells a member whose work always fails
     /// before its first save that saves are expected. A stored map may lack the flag.
     pub(crate) saves: bool,
-    /// The revision in which an operator last paused a shard. It is 0 if the stored map lacks it.
+    /// The revision in which an operator last paused a shard or changed the count. It is 0 if the stored map lacks it.
     pub(crate) last_pause: u64,
     /// Like `last_pause`, for a resume.
     pub(crate) last_resume: u64,

@@ -72,6 +72,22 @@ async fn change_as_of_a_revision_spares_a_later_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_as_of_a_revision_spares_a_later_count() {
+    let fleet = Fleet::new().await;
+    let [_one] = fleet.members(2).await;
+    let admin = fleet.admin();
+    admin.pause(["0", "1"]).await.unwrap();
+    assert_eq!(fleet.shares().await, [0]);
+    let before_counts = admin.as_of(admin.map().await.unwrap().revision());
+    before_counts.set_count(5).await.unwrap();
+
+    admin.set_count(2).await.unwrap();
+
+    assert_eq!(kind(before_counts.set_count(5).await), ErrorKind::Refused);
+    assert_eq!(kind(before_counts.resume(["0", "1"]).await), ErrorKind::Refused);
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_as_of_a_revision_is_not_held_up_by_members_or_by_changes_of_its_own_kind() {
     let fleet = Fleet::new().await;
     let [_one] = fleet.members(4).await;

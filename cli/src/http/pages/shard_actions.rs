@@ -199,7 +199,6 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
                 "At most 256 characters. The command " code { "shards set-checkpoint" } " takes 4 KiB."
             }
         } @else if form.action == ShardAction::SetCount {
-            (hidden_field("shards", group.shards.len()))
             (forms::text_field("count", "Number of shards", "off", true))
         }
         (forms::unused_name_field())
@@ -232,7 +231,7 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
     Ok(forms::result_page(link(name, shard), &tracked))
 }
 
-/// The change that a form asks for. Fails if the checkpoint or the count is no longer the one that the form has shown.
+/// The change that a form asks for. Fails if the checkpoint is no longer the one that the form has shown.
 async fn requested_change(
     action: ShardAction,
     admin: &ShardAdmin,
@@ -253,10 +252,6 @@ async fn requested_change(
                 let message = "the form has no whole number of shards. Nothing was done";
                 return Err(ErrorPage::new(StatusCode::BAD_REQUEST, message));
             };
-            let map = admin.map().await.map_err(|error| write_error(&error))?;
-            if map.shards().count() != form.field::<usize>("shards")? {
-                return Err(outdated("the count has changed since you were asked"));
-            }
             GroupChange::SetCount(count)
         }
     })
