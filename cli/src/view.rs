@@ -2,7 +2,7 @@
 //!
 //! | question | answered by |
 //! | --- | --- |
-//! | Which elections are there? | [`table`], [`scan`] and [`discovery`], or the electors of this process |
+//! | Which elections are there? | [`table`], [`scan`], [`once_record`] and [`discovery`], or the electors of this process |
 //! | What is kept for each election? | [`tracked_election`] |
 //! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`] |
 //! | When is a state unknown? | [`read_progress`] |
@@ -27,6 +27,7 @@ pub(crate) mod liveness;
 mod mark;
 pub(crate) mod non_election_names;
 mod observed_history;
+pub(crate) mod once_record;
 mod polled_term;
 pub(crate) mod problem;
 mod process_title;

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::output::shell_quote;
+
 /// Lists and titles show only `what`. The detail pages and the verbs also show the advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
@@ -33,5 +35,14 @@ impl fmt::Display for Problem {
 impl serde::Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+/// The arguments of an `unlock` that releases only this term. All advice to unlock uses this form, because a new term
+/// may have begun by the time the operator follows the advice.
+pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>) -> String {
+    match fencing_token {
+        Some(token) => format!("unlock {} --fencing-token {token}", shell_quote(name)),
+        None => format!("unlock {} --holder={}", shell_quote(name), shell_quote(owner)),
     }
 }

@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::failed_terms;
 use super::liveness::{Liveness, RecordRead};
-use super::problem::Problem;
+use super::problem::{Problem, unlock_command};
 pub(crate) use super::process_title::{title, title_of};
 use super::slow_stop;
 use crate::connect::StoreOptions;
-use crate::output::{ErrorText, ago, format_duration, millis, ms_since, shell_quote};
+use crate::output::{ErrorText, ago, format_duration, millis, ms_since};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -158,15 +158,6 @@ pub(super) fn expired_problem(read: &RecordRead) -> Option<Problem> {
              used."
         ),
     ))
-}
-
-/// The arguments of an `unlock` that releases only this term. All advice to unlock uses this form, because a new term
-/// may have begun by the time the operator follows the advice.
-pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>) -> String {
-    match fencing_token {
-        Some(token) => format!("unlock {} --fencing-token {token}", shell_quote(name)),
-        None => format!("unlock {} --holder={}", shell_quote(name), shell_quote(owner)),
-    }
 }
 
 /// The operator who has written an instruction. A damaged instruction has no author's name.

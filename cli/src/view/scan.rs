@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::groups::records::{group_of_map, group_of_slot, map_name, with_partition};
 use super::liveness::{Liveness, RecordRead};
+use super::once_record::is_archive;
 use super::record::{RecordView, name, without_default_sort};
-use crate::commands::lock::once_archive::is_archive;
 use crate::connect::StoreOptions;
 use crate::connect::scan_meter::consumed;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dynamo_elector::LockRecord;
 
-use super::problem::Problem;
-use super::record::{title_of, unlock_command};
+use super::problem::{Problem, unlock_command};
+use super::process_title::title_of;
 use crate::output::{ago, ms_since, shell_quote};
 
 /// Says that the leader of this held record is stopping. `None` if nothing shows that it was asked to.

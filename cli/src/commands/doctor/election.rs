@@ -13,7 +13,8 @@ use crate::input::{MAX_SLOTS, slot_keys};
 use crate::output::{format_duration, shell_quote};
 use crate::view::job::JobView;
 use crate::view::liveness::{Liveness, RecordRead, WATCH_TIME_LIMIT, WatchPolicy};
-use crate::view::record::{Leader, RecordState, RecordView, is_retired, read_is_retired, title_of, unlock_command};
+use crate::view::problem::unlock_command;
+use crate::view::record::{Leader, RecordState, RecordView, is_retired, read_is_retired, title_of};
 use crate::view::same_name::{SameNameGroup, both_work_text, leader_beside_group};
 use crate::view::{failed_terms, groups};
 

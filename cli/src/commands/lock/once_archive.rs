@@ -16,15 +16,14 @@ use uuid::Uuid;
 
 use crate::connect::StoreOptions;
 use crate::output::escape;
+pub(crate) use crate::view::once_record::SUFFIX;
+use crate::view::once_record::{OWNER, is_archive};
 
-pub(crate) const SUFFIX: &str = "#once";
 /// The attribute with the archive's id, in both records.
 pub(super) const ID_ATTRIBUTE: &str = "onceArchive";
 const HASHES_ATTRIBUTE: &str = "onceHashes";
 /// A text that is new in each write. The record's version is not used, because a user's lock may have the same name.
 const WRITE_ATTRIBUTE: &str = "onceWrite";
-/// The owner in the archive's record, which otherwise looks like a released lock.
-const OWNER: &str = "lock --once";
 const MAX_HASHES: usize = 10_000;
 /// With a full archive, a new key is mistaken for a completed key less than once in 10^15 runs.
 const HASH_BYTES: usize = 8;
@@ -140,10 +139,6 @@ impl KeyArchive {
             Err(error) => Err(anyhow::Error::new(error).context(failure()).into()),
         }
     }
-}
-
-pub(crate) fn is_archive(record: &LockRecord) -> bool {
-    record.key().partition().ends_with(SUFFIX) && record.owner() == OWNER
 }
 
 /// Deletes the hashes in the archive of the lock `name`, if it has an archive.

@@ -10,7 +10,8 @@ use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output};
 use crate::view::non_election_names::hint_at_other_kind;
-use crate::view::record::{RecordState, RecordView, unlock_command};
+use crate::view::problem::unlock_command;
+use crate::view::record::{RecordState, RecordView};
 use crate::view::same_name::hint_at_working_group;
 
 #[derive(Debug, Args)]

@@ -8,7 +8,7 @@ use super::charts::{term_colours, timeline};
 use super::layout::{advertised_address, format_message};
 use super::page_state::html_response;
 use crate::view::Term;
-use crate::view::record::unlock_command;
+use crate::view::problem::unlock_command;
 
 /// A term that began `began` seconds ago. Unless it is still running, its lease expired `ended` seconds ago.
 fn term(owner: &str, began: u64, ended: Option<u64>) -> Term {
