@@ -126,3 +126,31 @@ fn work_that_dies_with_the_guard_is_no_success() {
     assert_eq!(lock.code(), exit::BY_SIGKILL);
     assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
 }
+
+/// These are the command lines of servers that `git` and `dotnet build` leave in the session for their next call.
+#[test]
+fn server_that_a_tool_leaves_for_its_next_call_is_no_work() {
+    for (program, arguments) in [
+        ("git", "credential-cache--daemon /tmp/socket"),
+        ("dotnet", "/sdk/MSBuild.dll /nologo /nodemode:1 /nodeReuse:true"),
+        ("dotnet", "exec /sdk/VBCSCompiler.dll -pipename:a"),
+        ("VBCSCompiler", "-pipename:a"),
+    ] {
+        assert_succeeds(&format!(
+            "ln -s /bin/bash {program}; mkfifo pipe; ./{program} -c 'read <> pipe' {arguments} &"
+        ));
+    }
+}
+
+/// Programs such as `script` and `sudo` give their child a session of its own, and wait for it.
+#[test]
+fn step_in_its_own_session_is_work_while_its_parent_waits() {
+    let place = Place::with_table();
+    let step = "setsid sh -c 'echo > ready; exec sleep 100'";
+    let script = format!("({step}; echo >> next_step) & until test -e ready; do sleep 0.01; done");
+
+    run_bash(&place, "lock k --once v1", &script).ends_with(exit::OWN_ERROR);
+
+    assert_eq!(place.lines("next_step"), [""; 0]);
+    assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
+}

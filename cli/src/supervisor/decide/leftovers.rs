@@ -17,12 +17,28 @@ pub(crate) struct Leftover {
 impl Leftover {
     /// Whether the command loses no work if this process is terminated. `all` are the leftovers of the command.
     ///
-    /// A `sleep` is idle only if its parent is gone, because the parent would otherwise take its next step too early.
-    /// The same holds for `ssh -W`, which only relays a persistent connection through a jump host.
+    /// A process is not idle below a working process, because that would fail, or take its next step too early.
     fn is_idle(&self, all: &[Self]) -> bool {
-        let is_relay = self.name == "ssh" && self.arguments.iter().any(|argument| argument == "-W");
-        let is_orphan = || all.iter().all(|other| other.pid != self.parent);
-        self.is_detached || (self.name == "sleep" || is_relay) && is_orphan()
+        let parent_of = |child: &&Self| all.iter().find(|other| other.pid == child.parent);
+        // The limit ends a cycle, which reused process ids can form.
+        let mut lineage = std::iter::successors(Some(self), parent_of).take(all.len());
+        lineage.all(|process| process.is_detached || process.only_waits())
+    }
+
+    /// Whether this is a program that stays in the command's session, and does nothing of its own accord.
+    fn only_waits(&self) -> bool {
+        let has_argument = |end: &str| self.arguments.iter().any(|argument| argument.ends_with(end));
+
+        match self.name.as_str() {
+            "sleep" => true,
+            // It relays a persistent connection through a jump host.
+            "ssh" => self.arguments.iter().any(|argument| argument == "-W"),
+            // These tools leave a server for their next call.
+            "git" => has_argument("credential-cache--daemon"),
+            "dotnet" => has_argument("VBCSCompiler.dll") || has_argument("/nodemode:1"),
+            "VBCSCompiler" => true,
+            _ => false,
+        }
     }
 
     /// Splits the leftovers of a command into the idle processes and the working processes.
@@ -55,12 +71,16 @@ mod tests {
     }
 
     #[test]
-    fn only_daemons_and_orphans_that_sleep_or_relay_are_idle() {
+    fn only_daemons_and_waiting_programs_without_a_working_ancestor_are_idle() {
         let leftovers = [
             Leftover { is_detached: true, ..process(2, GUARD, "ssh-agent") },
             process(3, GUARD, "sleep 600"),
             process(4, GUARD, "ssh -W [db]:22 jump"),
             process(5, GUARD, "bash deploy.sh"),
+            Leftover { is_detached: true, ..process(9, 5, "sh step.sh") },
+            Leftover { is_detached: true, ..process(10, 9, "gzip dump") },
+            process(11, GUARD, "git push"),
+            process(12, GUARD, "dotnet build"),
             process(6, 5, "sleep 600"),
             process(7, GUARD, "ssh db restore"),
             process(8, 7, "ssh -W [db]:22 jump"),
