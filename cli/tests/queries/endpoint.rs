@@ -65,21 +65,31 @@ fn retry_settings_of_the_aws_cli_do_no_harm() {
             assert_eq!(aws.run(&format!("--profile {profile} lock k -- echo ran")).ok().stdout, "ran\n");
         }
     }
-    aws.run("AWS_RETRY_MODE=legacy lock k -- true").ok();
+    for line in ["lock k -- true", "list", "table check", "table policy candidate --name k"] {
+        aws.run(&format!("AWS_RETRY_MODE=legacy {line}")).ok();
+    }
 }
 
 #[test]
 fn settings_that_fit_no_endpoint_end_the_wait() {
     let aws = Aws::start();
+    aws.write("crontab", "* * * * * * * echo ran\n");
+    let lines = [
+        "lock k -- echo ran",
+        "run e -- echo ran",
+        "run e --shards 2 -- echo ran",
+        "cron e crontab",
+        "serve e --listen unix:socket",
+    ];
 
     for (variable, cause) in [("AWS_USE_FIPS_ENDPOINT", "FIPS"), ("AWS_USE_DUALSTACK_ENDPOINT", "Dualstack")] {
-        for verb in ["lock k", "run --name e", "run --name e --shards 2"] {
-            let _case = case!(variable, verb);
+        for line in lines {
+            let _case = case!(variable, line);
 
-            let refused = aws.run(&format!("{variable}=true {verb} -- echo ran")).ends_with(exit::OWN_ERROR);
+            let mut process = aws.table.logged(aws.command(&format!("{variable}=true {line}")));
 
-            assert_eq!(refused.stdout, "", "the command must not run");
-            assert_contains(refused.stderr, cause);
+            assert_eq!(process.code(), exit::OWN_ERROR);
+            aws.table.wait_for_line("output", cause);
         }
     }
 }

@@ -114,8 +114,9 @@ fn second_pause_ends_the_term_that_the_first_has_kept() {
     let _leader = table.lead("billing", "web-1");
     assert_contains(table.run("pause billing --yes --keep-leader").ok().stdout, "web-1 leads until its term ends");
 
-    table.run("pause billing --yes").ends_with(exit::ALREADY_PAUSED);
+    let second = table.run("pause billing --yes");
 
+    assert_contains(second.stdout, "web-1 has stopped its work");
     wait_until("the end of the term", || leader(&table).is_none());
 }
 

@@ -1,10 +1,10 @@
 //! The requests of a command for one job don't depend on the number of other jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::finish;
+use dynamo_elector_rig::cli::{finish, wait_until};
 use dynamo_elector_rig::simulated::support::{put, text};
 use serde_json::json;
 
@@ -57,4 +57,25 @@ async fn command_for_one_job_sends_the_same_requests_at_100_and_at_1000_jobs() {
 
     println!("{among_1000:?}");
     assert_eq!(among_1000, among_100);
+}
+
+/// Under a leader, the number of polls varies with the time that the leader needs. So this test compares the keys.
+#[test]
+#[ignore = "long: the gate runs it"]
+fn command_that_waits_for_the_leader_of_1000_jobs_reads_no_other_job() {
+    let aws = Aws::start();
+    let job = |index| format!("#: name=job-{index}\n@manually test -e go || sleep 600\n");
+    aws.write("crontab", &(0..1_000).map(job).collect::<String>());
+    let _cron = aws.table.with_timing("default").cron(&["--quiet"]);
+    wait_until("the list of jobs", || aws.table.run("jobs e trigger job-7").code == 0);
+
+    // The leader may still be creating the records of the other jobs.
+    aws.run("jobs e cancel job-7 --timeout 5m").ok();
+    aws.write("go", "");
+    aws.run("jobs e trigger job-7 --wait").ok();
+    aws.run("jobs e pause job-7 --reason test").ok();
+
+    let calls = aws.calls();
+    let keys: BTreeSet<&str> = calls.iter().filter_map(|call| call.key()).collect();
+    assert_eq!(keys, ["e", "e#job#job-7", "e#schedule"].into());
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, exit, on_terminal, wait_until};
+use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, Server, exit, on_terminal, wait_until};
 
-use crate::support::shut_down;
+use crate::support::{shut_down, start_two_shards};
 use crate::viewer::Viewer;
 
 #[test]
@@ -35,34 +35,85 @@ fn second_operator_learns_whose_pause_it_is() {
     assert_eq!(table.run("resume e").ok().stdout, "e: not paused\n");
 }
 
-#[test]
-fn one_of_two_racers_gets_the_pause_although_responses_are_lost() {
+const PAUSES: [&str; 2] = ["pause e --yes --by ci", "jobs e pause j --reason migration --by ci"];
+
+/// A table with the election `e` and its job `j`, but without a leader.
+fn table_with_job() -> Remote {
     let remote = Remote::start();
     let table = &remote.place;
     table.write("crontab", "#: name=j\n@manually true\n");
     let cron = table.with_timing("aggressive").cron(&[]);
     wait_until("the job", || table.run("jobs e list").code == 0);
     shut_down(cron);
+    remote
+}
 
-    for line in ["pause e --yes --by ci", "jobs e pause j --reason migration --by ci"] {
-        let _case = case!(line);
-        let mut lost = 0;
-        remote.rule(move |request| {
-            if request.operation() != Some("UpdateItem") || lost == 2 {
-                return Fate::Delivered;
-            }
-            lost += 1;
-            Fate::ResponseLost
-        });
+/// Runs `line` in `count` processes at once, and loses the responses to their first two writes. Returns the sorted exit
+/// statuses.
+fn run_with_lost_responses(remote: &Remote, line: &str, count: usize) -> Vec<i32> {
+    let mut lost = 0;
+    remote.rule(move |request| {
+        if request.operation() != Some("UpdateItem") || lost == 2 {
+            return Fate::Delivered;
+        }
+        lost += 1;
+        Fate::ResponseLost
+    });
 
-        // With this lease, a write is resent several times.
-        let words: Vec<&str> = ["--lease", "20s"].into_iter().chain(line.split(' ')).collect();
-        let racers = [(); 2].map(|()| Running::start(remote.command(&words)));
+    // With this lease, a write is resent several times.
+    let words: Vec<&str> = ["--lease", "20s"].into_iter().chain(line.split(' ')).collect();
+    let mut processes: Vec<Running> = (0..count).map(|_| Running::start(remote.command(&words))).collect();
 
-        let mut statuses = racers.map(|mut racer| racer.code());
-        statuses.sort_unstable();
-        assert_eq!(statuses, [0, exit::ALREADY_PAUSED]);
+    let mut statuses: Vec<i32> = processes.iter_mut().map(Running::code).collect();
+    statuses.sort_unstable();
+    statuses
+}
+
+#[test]
+fn pause_whose_response_is_lost_is_its_own() {
+    let remote = table_with_job();
+
+    for line in PAUSES {
+        assert_eq!(run_with_lost_responses(&remote, line, 1), [0], "{line}");
     }
+}
+
+#[test]
+fn one_of_two_racers_gets_the_pause_although_responses_are_lost() {
+    let remote = table_with_job();
+
+    for line in PAUSES {
+        assert_eq!(run_with_lost_responses(&remote, line, 2), [0, exit::ALREADY_PAUSED], "{line}");
+    }
+}
+
+#[test]
+fn pause_of_a_shard_or_of_one_process_can_be_repeated() {
+    let table = Place::with_table();
+    let _member = start_two_shards(&table);
+    let replica = table.serve("web-1", &["--name", "other"]);
+
+    for _ in 0..2 {
+        table.run("shards e pause 0").ok();
+        assert_eq!(replica.server.post("/v1/pause").status, 202);
+    }
+}
+
+#[test]
+fn page_leaves_the_pause_of_a_job_to_its_author() {
+    let table = table_with_job().place;
+    table.write("token", "secret");
+    let _ui = Running::start(table.command("ui --listen unix:ui.sock --api-token-file token"));
+    let server = Server::Unix(table.path().join("ui.sock"));
+    let page = || server.send("GET /ui/job?name=e&job=j", "").map(|page| page.body).unwrap_or_default();
+    wait_until("the page of the job", || page().contains("do=pause"));
+    table.run("jobs e pause j --reason incident --by ada").ok();
+
+    let form = "do=pause&name=e&job=j&by=bob&reason=migration&token=secret";
+    server.post_form("/ui/operate-job", "Sec-Fetch-Site: same-origin\r\n", form);
+
+    assert_contains(table.run("jobs e list").stdout, "paused by ada");
+    wait_until("the outcome", || page().contains("Not your pause: already paused by ada"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Place, Running, exit, wait_for};
+use dynamo_elector_rig::cli::{Place, Running, exit, wait_for, wait_until};
 use rustix::process::Signal;
 
 use crate::support::{shut_down, start_two_shards, wait_until_held};
@@ -119,6 +119,49 @@ fn shards_start_beside_a_killed_leader_a_lock_and_cron() {
         };
 
         start_two_shards(&table);
+    }
+}
+
+#[test]
+fn leader_starts_beside_a_paused_group() {
+    let table = Place::with_table();
+    let _member = start_two_shards(&table);
+    table.run("shards e pause 0 1").ok();
+
+    table.run("run e --on-success exit -- true").ok();
+}
+
+#[test]
+fn cron_and_lock_start_beside_shards() {
+    let table = Place::with_table();
+    table.write("crontab", "* * * * * * * echo ran >> job\n");
+    let _member = start_two_shards(&table);
+
+    table.run("lock e -- true").ok();
+    let _cron = table.cron(&[]);
+
+    table.wait_for_line("job", "ran");
+}
+
+#[test]
+fn run_starts_if_it_cannot_read_the_other_mode() {
+    // The options of the old and of the new process, and the key that only the old one needs.
+    let rollouts = [("", "--shards 1", "billing"), ("--shards 1", "", "billing#shards")];
+
+    for (old, new, old_key) in rollouts {
+        for code in ["AccessDeniedException", "InternalServerError"] {
+            let _case = case!(old, new, code);
+            let aws = Aws::start();
+            let line = |options: &str| format!("--timing fast run --name billing {options} -- sh work");
+            aws.write("work", "echo runs >> worked; exec sleep 600");
+            let _old = Running::start(aws.table.command(&line(old)));
+            aws.table.wait_for_line("worked", "runs");
+            aws.fail(move |call| (call.key() == Some(old_key)).then_some(code));
+
+            let _new = Running::start(aws.command(&line(new)));
+
+            wait_until("the work of the new process", || aws.table.lines("worked").len() == 2);
+        }
     }
 }
 

@@ -2,14 +2,18 @@
 
 use std::collections::HashSet;
 use std::sync::Mutex;
+use std::time::Duration;
 
+use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
-use dynamo_elector_rig::cli::{Done, Place, exit};
+use dynamo_elector_rig::cli::{Done, Place, exit, finish};
+use dynamo_elector_rig::server::Server;
 use serde_json::{Value, json};
 
 use crate::findings::{assert_checked, assert_result, checks};
 use crate::support::column;
+use crate::viewer::Viewer;
 
 const STEPS: [&str; 8] = ["permissions", "responses", "claims", "heartbeat", "takeover", "fence", "handoff", "pause"];
 
@@ -120,6 +124,30 @@ fn throttled_or_failing_table_is_unknown_and_not_unsafe() {
         assert_contains(&report.stdout, code);
         assert_lacks(&report.stdout, "don't run elections");
     }
+}
+
+#[test]
+#[ignore = "long: the gate runs it"]
+fn slow_table_is_not_unsafe() {
+    let aws = Aws::start();
+    let engine = Embedded::open(aws.table.file()).unwrap();
+    let seen = Mutex::new(HashSet::new());
+    let network = Server::with_handler(move |request| {
+        let has_version = !request.json["ExpressionAttributeValues"][":version"].is_null();
+        let is_duplicate = has_version && !seen.lock().unwrap().insert(request.json.to_string());
+        let engine = engine.clone();
+        async move {
+            if is_duplicate {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+            }
+            request.dispatch(engine).await
+        }
+    });
+
+    let report = finish(Viewer::with_network(&aws, network).command("doctor --self-test --name billing --json"));
+
+    assert_checked(&report, "heartbeat");
+    assert_lacks(&report.stdout, "don't run elections");
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn failed_last_term_needs_attention_until_it_is_retired() {
 fn candidates_that_back_off_are_not_taken_for_missing() {
     let aws = Aws::start();
     aws.write("job", "exit 7");
-    let _candidate = Running::start(aws.command("run --name billing -- sh job"));
+    let _candidates = [(); 3].map(|()| Running::start(aws.command("run --name billing -- sh job")));
 
     for line in ["status billing", "doctor --name billing", "list"] {
         let report = wait_for("a failed term", || {
@@ -48,6 +48,25 @@ fn candidates_that_back_off_are_not_taken_for_missing() {
             assert_contains(&report, "The work fails");
         }
     }
+    start_ui(&aws).wait_for_without("/ui/election?name=billing", "The work fails", &["Start a candidate"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn election_whose_last_term_failed_long_ago_gets_the_advice_to_retire() {
+    use dynamo_elector_rig::cli::{Remote, finish};
+
+    let remote = Remote::start();
+    let table = &remote.place;
+    let mut candidate = table.command("run billing --restart-limit 1/60s -- false");
+    candidate.env("LD_PRELOAD", table.path().join("clock.so"));
+    remote.step_clock(-3_600);
+    finish(candidate).ends_with(exit::GAVE_UP);
+
+    let report = table.run("status billing").ends_with(exit::NO).stdout;
+
+    assert_contains(&report, "The last term failed");
+    assert_contains(&report, "Start a candidate, or run `retire billing`");
 }
 
 #[test]

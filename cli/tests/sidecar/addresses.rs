@@ -1,5 +1,8 @@
 //! Where the server listens.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use dynamo_elector_rig::checks::{assert_contains, case};
 use dynamo_elector_rig::cli::{Place, Server, Serving, finish, program};
 use rustix::process::Signal;
@@ -99,6 +102,52 @@ fn web_page_cannot_read_a_loopback_server_by_its_own_name() {
         for path in READS {
             assert_eq!(status_for_host(&replica, path, host), 421, "{path} for {host}");
         }
+    }
+}
+
+#[test]
+fn each_command_on_loopback_refuses_a_public_name_with_the_remedy_for_proxies() {
+    for line in [
+        "ui --listen 127.0.0.1:0",
+        "serve e --listen localhost:0",
+        "run e --http 127.0.0.1:0 -- sleep 600",
+        "run e --shards 1 --http 127.0.0.1:0 -- sleep 600",
+        "cron e crontab --http 127.0.0.1:0",
+    ] {
+        let _case = case!(line);
+        let place = Place::with_table();
+        place.write("crontab", "@manually true\n");
+        let _process = place.logged(place.command(line));
+        let announcement = place.wait_for_line("output", "http://");
+        let address = announcement.split("http://").nth(1).unwrap().split(['/', ' ']).next().unwrap();
+
+        let response = Server::Tcp(address.to_owned()).send("GET /ui/", "Host: evil.example\r\n").unwrap();
+
+        assert_status(&response, 421);
+        assert_contains(&response.body, "a proxy must send the header `Host: localhost`");
+    }
+}
+
+#[test]
+fn loopback_server_answers_a_request_without_a_host() {
+    let place = Place::new();
+    let replica = leader_on(&place, "127.0.0.1:0");
+    let mut stream = TcpStream::connect(tcp_address(&replica)).unwrap();
+
+    stream.write_all(b"GET /leader HTTP/1.0\r\n\r\n").unwrap();
+
+    assert_contains(std::io::read_to_string(stream).unwrap(), " 200 OK\r\n");
+}
+
+#[test]
+fn loopback_server_takes_no_change_under_a_private_name() {
+    let place = Place::new();
+    place.write("token", "secret");
+    let replica = place.serve_on_port("a", &["serve", "jobs", "--listen", "127.0.0.1:0", "--api-token-file", "token"]);
+
+    for (host, status) in [("my_upstream", 421), ("app.localhost", 421), ("a.internal", 421), ("localhost", 202)] {
+        let headers = format!("Host: {host}\r\nAuthorization: Bearer secret\r\n");
+        assert_eq!(replica.server.send("POST /v1/pause", &headers).unwrap().status, status, "{host}");
     }
 }
 

@@ -40,6 +40,19 @@ fn pause_waits_for_the_run_in_progress_and_for_pending_triggers() {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
+fn wait_for_a_run_outlasts_the_time_for_the_confirmation() {
+    let (place, _cron) = start_with_run();
+    let mut pause = start_waiting_pause(&place);
+
+    std::thread::sleep(Duration::from_secs(33));
+    place.write("go", "");
+
+    assert_eq!(pause.code(), 0);
+    assert_eq!(place.lines("log"), ["began", "ended"]);
+}
+
+#[test]
 fn timeout_limits_the_wait_for_a_run_and_the_pause_stays() {
     let (place, _cron) = start_with_run();
 
