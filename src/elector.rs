@@ -20,7 +20,7 @@ mod facts;
 mod fitness;
 #[cfg(test)]
 mod fuzz;
-mod last_work;
+mod keeper_sleep;
 mod leader_listener;
 mod leadership;
 mod membership;
@@ -44,9 +44,8 @@ use tokio_util::sync::CancellationToken;
 pub use builder::ElectorBuilder;
 pub use elector_set::ElectorSet;
 pub use health::Health;
-use last_work::LastWorkSet;
 #[cfg(feature = "schedule")]
-pub(crate) use last_work::{LastWork, sleep_on_keeper_or};
+pub(crate) use keeper_sleep::sleep_on_keeper_or;
 use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
@@ -62,6 +61,7 @@ pub(crate) use stop_signs::{StopSign, StopSigns};
 pub use transitions::{ElectionTransition, MergedTransitions, Transitions};
 
 use crate::error::Error;
+use crate::lease::LastWorkSet;
 use crate::lease::ReleaseFiles;
 use crate::lock::LockClient;
 use crate::protocol::{Moment, OnDrainTimeout, WorkFailures};

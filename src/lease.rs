@@ -15,6 +15,7 @@ mod fencing;
 mod hold;
 mod keeper;
 mod key_sets;
+mod last_work;
 mod late_release;
 mod overtime;
 mod pauses;
@@ -48,6 +49,9 @@ pub use fencing::FencingTokens;
 pub(crate) use fencing::{deletes_fencing_tokens, no_fencing_tokens, obstacle};
 pub(crate) use keeper::{Command, Keeper, KeeperRuntime, Ready};
 pub(crate) use key_sets::KeySet;
+#[cfg(feature = "schedule")]
+pub(crate) use last_work::LastWork;
+pub(crate) use last_work::LastWorkSet;
 pub(crate) use pauses::PauseDetector;
 pub(crate) use random::{Random, no_randomness};
 pub(crate) use record_cache::DEFAULT_CACHED_RECORDS;

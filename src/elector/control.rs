@@ -112,9 +112,11 @@ impl Elector {
         self.inner.locks.recorded().await;
     }
 
-    /// Makes [`shutdown`](Self::shutdown), [`run`](Self::run) and [`join`](super::ServiceHandle::join) wait for `work`.
+    /// Makes [`shutdown`](Self::shutdown), [`run`](Self::run) and [`join`](super::ServiceHandle::join) wait for `work`,
+    /// and the shutdown of the lock client too.
     #[cfg(feature = "schedule")]
-    pub(crate) fn wait_at_stop_for(&self, work: std::sync::Weak<dyn super::LastWork>) {
+    pub(crate) fn wait_at_stop_for(&self, work: std::sync::Weak<dyn crate::lease::LastWork>) {
+        self.inner.locks.context().last_work.add(work.clone());
         self.inner.last_work.add(work);
     }
 

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::last_work::sleep_on_keeper_or;
+use super::keeper_sleep::sleep_on_keeper_or;
 use super::service::LeaderCallback;
 use super::status_publisher::StatusPublisher;
 use super::status_watch::StatusWatch;

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::job_telemetry::JobTelemetry;
-use crate::elector::{Elector, LastWork, sleep_on_keeper_or};
+use crate::elector::{Elector, sleep_on_keeper_or};
+use crate::lease::LastWork;
 use crate::lock::LockClient;
 use crate::protocol::Moment;
 use crate::work::{self, Outcome};

@@ -3,6 +3,7 @@
 mod alerts;
 mod cancelled_triggers;
 mod catch_up;
+mod client_shutdown;
 mod drains;
 mod failures;
 mod forgotten_jobs;
