@@ -35,6 +35,7 @@ async fn program_subprocess() {
         "job" => fail_in_job(&locks).await,
         "shard" => fail_in_shard(&locks).await,
         "denied" => campaign_without_permission(&engine).await,
+        "lost_alert" => lose_an_alert(&locks).await,
         "deploy" => retry_and_deploy(&locks).await,
         "long_error" => lead_after_a_long_error(&locks).await,
         "log_crate" => leave_forwarding_to_the_log_crate_on(&locks).await,
@@ -141,6 +142,28 @@ fn each_failure_is_printed_as_one_line_without_a_subscriber() {
             assert_contains(line, cause);
         }
     }
+}
+
+/// A run fails, and its alert hangs until the shutdown gives it up.
+async fn lose_an_alert(locks: &LockClient) {
+    let elector = Elector::builder(locks, "e").drain_timeout(Duration::from_millis(200)).build().unwrap();
+    let alert_begun = Arc::new(Notify::new());
+    let begun = Arc::clone(&alert_begun);
+    let hang = move |_| {
+        begun.notify_one();
+        std::future::pending()
+    };
+
+    let job = Job::every("invoices", Duration::from_secs(1)).at_most_once();
+    let builder = Schedule::builder(&elector).job(job, async |_| Err("no disk".into())).on_failure(hang);
+    let service = builder.build().unwrap().start().unwrap();
+    alert_begun.notified().await;
+    service.shutdown().await.unwrap();
+}
+
+#[test]
+fn lost_alert_is_printed_without_a_subscriber() {
+    assert_contains(stderr_of("lost_alert"), "on_failure has not reported a failure");
 }
 
 /// The first attempt of a run fails, and a deploy interrupts the second one.
