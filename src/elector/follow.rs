@@ -189,7 +189,7 @@ impl Elector {
         &self.inner.settings.candidate_name
     }
 
-    #[cfg(feature = "schedule")]
+    #[cfg(any(feature = "schedule", feature = "axum"))]
     pub(crate) fn drain_timeout(&self) -> std::time::Duration {
         self.inner.settings.drain_timeout
     }

@@ -12,6 +12,7 @@ pub(crate) struct StopSigns {
     has_taken_token: AtomicBool,
     has_run_short: AtomicBool,
     has_asked_too_much: AtomicBool,
+    has_seen_short_lease: AtomicBool,
 }
 
 /// Why a run may have stopped early.
@@ -41,6 +42,17 @@ impl StopSigns {
             Shortfall::Ending => self.has_run_short.store(true, Relaxed),
             Shortfall::OnlyCertainFor(_) => self.has_asked_too_much.store(true, Relaxed),
         }
+    }
+
+    pub(super) fn note_remaining(&self, is_heartbeat_overdue: bool) {
+        self.has_seen_short_lease.store(is_heartbeat_overdue, Relaxed);
+    }
+
+    /// Whether heartbeats were missing when the run last asked how much of its lease remains. Only the run knows whether
+    /// that was too little, so this may explain an error, but casts no doubt on an `Ok`.
+    #[cfg(feature = "schedule")]
+    pub(crate) fn has_seen_short_lease(&self) -> bool {
+        self.has_seen_short_lease.load(Relaxed)
     }
 
     /// A run that has waited for a heartbeat, or has chosen a shorter step, goes on with its work. But while heartbeats

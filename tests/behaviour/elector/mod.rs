@@ -17,6 +17,7 @@ mod leader_only_handlers;
 mod partial_handles;
 mod run_until;
 mod scripted_elections;
+mod slow_requests;
 mod status_receiver;
 mod work_deadlines;
 mod work_failures;

@@ -24,6 +24,7 @@ mod repeated_requests;
 mod replaced_runs;
 mod restored;
 mod seen_state;
+mod short_leases;
 mod stepping_in;
 mod stop_checks;
 mod stopped_runs;
