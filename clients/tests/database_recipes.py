@@ -10,14 +10,13 @@ import json
 import os
 import re
 import shutil
-import socket
 import sqlite3
 import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fleet import ROOT, post, wait_for
+from fleet import ROOT, free_port, post, wait_for
 from manual import SOURCES, install
 from recipes import new_fleet
 
@@ -29,11 +28,6 @@ def setUpModule():
     folder = unittest.enterModuleContext(tempfile.TemporaryDirectory())
     installed = install(Path(folder))
     (installed / "node_modules/express").symlink_to(Path(os.environ["NODE_MODULES"]) / "express")
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
 
 
 class Shop:
@@ -199,7 +193,7 @@ class LockNames(unittest.TestCase):
 
     def call_with_all_spellings(self, module, call):
         """`call` is an expression with the variable `spelling`. Returns the number of calls."""
-        spellings = [7, "7", "07", 7.0]
+        spellings = [7, "7", "07", " 7"]
         (self.fleet.replica("a") / f"{module}.py").write_text(SOURCES[f"{module}.py"])
         script = f"import {module}\nfor spelling in {spellings}: {module}.{call}"
         self.assertEqual(self.fleet.start("a", "python", "-c", script).wait(90), 0)

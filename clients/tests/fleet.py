@@ -43,6 +43,13 @@ def is_listening(address, family=socket.AF_UNIX):
         return connection.connect_ex(str(address) if family == socket.AF_UNIX else address) == 0
 
 
+def free_port():
+    """A closed connection keeps the port for a minute, so that no other test gets it. A server can still bind it."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        server.accept()[0].close()
+        return server.getsockname()[1]
+
+
 def post(port, path, headers=None):
     """Returns the status of the response. It waits until the server listens."""
     wait_for("the server", lambda: is_listening(("127.0.0.1", port), socket.AF_INET), 90)

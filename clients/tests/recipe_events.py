@@ -12,7 +12,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -22,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from fleet import ROOT, post, wait_for
+from fleet import ROOT, free_port, post, wait_for
 from manual import BLOCKS, PAGES, SOURCES, blocks_of, install, line_with, shell
 from node_packages import tool
 from python_scripts import report
@@ -212,8 +211,7 @@ class Replica:
         self.aws = aws
         self.recipe = recipe
         self.folder = fleet.replica("a")
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
 
         files = {name: SOURCES[name] for name in ["hooks.py", "fenced_item.py", "fenced.mjs"]}
         files |= {"step.py": PYTHON_STEP, "step.mjs": NODE_STEP, "steps": "", "log": ""}

@@ -7,7 +7,6 @@ PACKAGES is the folder that packaging/build has filled.
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,7 +15,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fleet import Fleet, wait_for
+from fleet import Fleet, free_port, wait_for
 from manual import SOURCES, install, line_with
 
 #: The files of the recipes, and how their command begins.
@@ -55,8 +54,7 @@ class Application:
         self.sidecars[replica] = self.fleet.sidecar(replica, line)
 
     def start_server(self, replica):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.ports[replica] = port = str(free.getsockname()[1])
+        self.ports[replica] = port = str(free_port())
         # The loop is ten times as quick, so that the times below are those of the election.
         changes = {"8000": port, "sleep(1)": "sleep(0.1)", "sleep(1000)": "sleep(100)", "seconds=1": "seconds=0.1"}
         changes |= {"Elector()": 'Elector("unix:elector.sock")'} if self.is_shared else {}
