@@ -204,6 +204,27 @@ asyncio.run(main())
     list(ThreadPoolExecutor(4).map(check, [threads, tasks] * 2, ["lock", "lock", "term", "term"]))
 
 
+def wait_that_ends_in_the_takeover_gets_the_term(names=40):
+    """The takeover comes one lease after the request, and the waits end within milliseconds of that."""
+    hold = f"terms = [Elector().term(f'k{{n}}', wait=60) for n in range({names})]; say('held'); time.sleep(3600)"
+    ask = f"""
+from concurrent.futures import ThreadPoolExecutor
+def ask(n):
+    time.sleep(n / 10)
+    try: Elector().term(f'k{{n}}', wait={LEASE} + n % 20 / 2000).release(); return 'got it'
+    except Busy as error: return str(error)
+for outcome in ThreadPoolExecutor({names}).map(ask, range({names})): say(outcome)
+"""
+    with new_fleet() as fleet:
+        holder = start_holder(fleet, hold)
+        os.kill(*fleet.own_sidecars(of=holder.pid), signal.SIGKILL)
+        fleet.kill(holder)
+
+        assert start(fleet, ask).wait() == 0
+
+        assert said(fleet)[1:] == ["got it"] * names, said(fleet)
+
+
 def leader_reports_a_wrong_setting_and_recovers():
     script = """
 import sys
@@ -348,6 +369,7 @@ CASES = [
     killed_hanging_holder_is_released,
     suspended_holder_loses_its_lock,
     first_request_gets_the_lease_of_a_dead_holder,
+    wait_that_ends_in_the_takeover_gets_the_term,
     leader_reports_a_wrong_setting_and_recovers,
     renewed_credentials_arrive,
 ]

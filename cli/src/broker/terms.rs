@@ -53,10 +53,12 @@ impl Broker {
         let answer_by = Instant::now() + request.wait + MAX_EXTRA_WAIT;
 
         let given_up = CancellationToken::new();
+        let turn_begun = CancellationToken::new();
         let (reply, offer) = oneshot::channel();
         let _give_up_on_drop = given_up.drop_guard_ref();
         let pending = PendingRequest { permit, request, reply };
-        self.tasks.spawn(Arc::clone(self).take_turn(Arc::clone(&election), pending, given_up.clone()));
+        let turn = Arc::clone(self).take_turn(Arc::clone(&election), pending, given_up.clone(), turn_begun.clone());
+        self.tasks.spawn(turn);
 
         // Report a permanent error, such as a missing permission, after the first attempt instead of after a long wait.
         let permanent_error = async {
@@ -68,11 +70,13 @@ impl Broker {
         };
         let refusal = async {
             sleep(wait).await;
-            let has_leader = matches!(
-                why_not_elected(&election.elector()),
-                AcquireError::Held { holder: Some(_), is_paused: false }
-            );
-            if has_leader && timeout_at(answer_by, self.outlast_silent_leader(&election.elector())).await.is_err() {
+            let elector = election.elector();
+
+            // The status names no leader while the campaign takes over, and then names this process.
+            let is_held = matches!(why_not_elected(&elector), AcquireError::Held { is_paused: false, .. });
+            let is_held_by_other_client = elector.status().latest().is_leader() && !turn_begun.is_cancelled();
+            let may_win = is_held && !is_held_by_other_client;
+            if may_win && timeout_at(answer_by, self.outlast_silent_leader(&elector)).await.is_err() {
                 return AcquireError::HolderMayBeDead;
             }
             why_not_elected(&election.elector())
@@ -88,15 +92,12 @@ impl Broker {
     /// Gives the campaign the time to take over from a leader whose last heartbeat looks a lease old. Returns after one
     /// read if the leader looks alive, and otherwise at its next heartbeat.
     async fn outlast_silent_leader(&self, elector: &Elector) {
-        if elector.status().latest().is_leader() {
-            return;
-        }
-
         // The campaign reads the same record, and its status reports any error.
         let key = Key::from(elector.name());
         let Ok(first) = RecordRead::fetch(&self.locks, &key, None).await else { return };
         let read = match first.liveness() {
-            Liveness::Alive | Liveness::Free => Ok(first),
+            Liveness::Free => return,
+            Liveness::Alive => Ok(first),
             Liveness::Silent | Liveness::Unknown => {
                 first.watch_further(&self.locks, &key, WatchPolicy::TO_BE_CERTAIN).await
             }
@@ -165,8 +166,10 @@ impl Broker {
         election: Arc<ClientElection>,
         pending: PendingRequest,
         given_up: CancellationToken,
+        turn_begun: CancellationToken,
     ) {
         let Some(_turn) = given_up.run_until_cancelled(election.turn.lock()).await else { return };
+        turn_begun.cancel();
         let elector = election.elector();
         let request = pending.request.clone();
         let turn_start = Instant::now();
