@@ -128,7 +128,9 @@ fn describe_action(before: &State, after: &State, action: Action) -> String {
             let flight = &before.nodes[index].in_flight[position];
             format!(": {} {:?}{}", describe_request(&flight.request), flight.response, describe_phase(after, index))
         }
-        Action::WorkEnds(index) | Action::PassOn(index) | Action::Resign(index) => describe_phase(after, index),
+        Action::WorkEnds(index) | Action::PassOn(index) | Action::Resign(index) | Action::ResignBesideThread(index) => {
+            describe_phase(after, index)
+        }
         Action::ArriveLate(position) => format!(": {:?}", before.late_writes[position]),
         Action::DeliverEffect(position) => format!(": {:?}", before.effects[position]),
         Action::Advance | Action::Crash(_) | Action::SendEffect(_) | Action::Instruct(_) => String::new(),
