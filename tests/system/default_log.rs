@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::shards::Shards;
@@ -288,7 +288,7 @@ async fn guarded_work_stops_in_time_while_a_logger_blocks_the_keeper() {
         _ = blocked.recv();
         Fault::Deliver
     });
-    let blocked_at = Instant::now();
+    let blocked_at = tokio::time::Instant::now();
     let mut last_step = Duration::ZERO;
     let steps = async {
         loop {

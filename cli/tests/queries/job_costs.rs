@@ -21,6 +21,7 @@ const COMMANDS: [&str; 6] = [
 ];
 
 /// Runs each command on a schedule without a leader, and returns how many requests for items it has sent.
+#[allow(clippy::future_not_send, reason = "a test and its servers stay on one thread")]
 async fn count_requests(jobs: usize) -> BTreeMap<&'static str, usize> {
     let aws = Aws::start();
     run_terms(&aws.table, 1);

@@ -335,12 +335,9 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
     let is_guard_stuck = rng.bool();
     let dead_at = exit_at + ms(if has_leftovers { rng.u64(..6_000) } else { 0 });
 
-    let mut events = vec![
-        (ms(0), CommandEvent::Started { pid: 7, has_terminal: rng.bool() }),
-        (stop_at, MustStop),
-        (exit_at, CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers }),
-        (dead_at, AllDead),
-    ];
+    let started = CommandEvent::Started { pid: 7, has_terminal: rng.bool() };
+    let exited = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers };
+    let mut events = vec![(ms(0), started), (stop_at, MustStop), (exit_at, exited), (dead_at, AllDead)];
     events.sort_by_key(|(at, _)| *at);
 
     let policies =
