@@ -109,8 +109,8 @@ fn page_leaves_the_pause_of_a_job_to_its_author() {
     wait_until("the page of the job", || page().contains("do=pause"));
     table.run("jobs e pause j --reason incident --by ada").ok();
 
-    let form = "do=pause&name=e&job=j&by=bob&reason=migration&token=secret";
-    server.post_form("/ui/operate-job", "Sec-Fetch-Site: same-origin\r\n", form);
+    let form = "form=0123456789abcdef0123456789abcdef&do=pause&name=e&job=j&by=bob&reason=migration&token=secret";
+    assert_eq!(server.post_form("/ui/operate-job", "Sec-Fetch-Site: same-origin\r\n", form).status, 303);
 
     assert_contains(table.run("jobs e list").stdout, "paused by ada");
     wait_until("the outcome", || page().contains("Not your pause: already paused by ada"));
