@@ -31,9 +31,22 @@ fn with_short_lease(options: &[&'static str]) -> Vec<&'static str> {
     [&["--timing", "fast"], options].concat()
 }
 
+/// The processes that work in the test's folder. They include background processes, which the portable guard does not
+/// adopt, and which are then no descendants of `cron`.
+fn processes_in(place: &Place) -> Vec<Pid> {
+    let folder = place.path().canonicalize().unwrap();
+    let entries = std::fs::read_dir("/proc").unwrap().flatten();
+    let in_folder = entries.filter(|entry| entry.path().join("cwd").read_link().is_ok_and(|cwd| cwd == folder));
+    in_folder.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
+}
+
 /// Sends SIGTERM to each process, as systemd does by default, and waits for the end of `cron`.
-fn stop_all_processes(cron: &mut Running) {
-    let others = descendants(cron.pid());
+fn stop_all_processes(place: &Place, cron: &mut Running) {
+    let mut others = descendants(cron.pid());
+    let mut orphans = processes_in(place);
+    orphans.retain(|pid| *pid != cron.pid() && !others.contains(pid));
+    others.extend(orphans);
+
     cron.signal(Signal::TERM);
     signal_survivors(&others, Signal::TERM);
     assert_eq!(cron.code(), 0);
@@ -60,7 +73,7 @@ fn at_least_once_run_is_repeated_after_a_signal_to_all_processes() {
         let command = format!("{trap}; echo $JOB_RUN_ID >> began; {UNTIL_GO}");
         let (place, mut cron) = start_run("delivery=at-least-once", &command, &with_short_lease(OPTIONS));
 
-        stop_all_processes(&mut cron);
+        stop_all_processes(&place, &mut cron);
         place.write("go", "");
         let _next = place.cron(OPTIONS);
 
@@ -81,7 +94,7 @@ fn signal_to_all_processes_interrupts_an_at_most_once_run_and_background_work() 
         let _case = case!(command);
         let (place, mut cron) = start_run("", command, &with_short_lease(OPTIONS));
 
-        stop_all_processes(&mut cron);
+        stop_all_processes(&place, &mut cron);
 
         let reports = place.lines("reports");
         assert_eq!(reports.len(), 1, "{reports:?}");
