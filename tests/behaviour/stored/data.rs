@@ -288,10 +288,12 @@ async fn records_are_written_with_all_stored_fields() {
     let fenced = write::client(&engine, 12).fencing_tokens(FencingTokens::FenceRecord).build().await.unwrap();
     write::locks_and_elections(&locks, &fenced).await;
     write::jobs_and_instructions(&locks, tempfile::tempfile().unwrap()).await;
+    write::imported_checkpoint(&locks).await;
     let mut items = write::items(&engine).await;
     items.extend(write::shards().await);
     items.extend(write::troubled_shards().await);
     items.extend(write::cared_schedule().await);
+    items.extend(write::renamed_schedule().await);
     write::save(items.clone());
     let today = fields(items);
     for commit in COMMITS {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aws_smithy_types::base64;
 use dynamo_elector::shards::{Shard, ShardAdmin, Shards};
 use dynamo_elector_rig::stored::commits_since;
 use serde_json::Value;
@@ -188,11 +189,17 @@ async fn maps_are_written_as_stored() {
     }
 }
 
+/// The data of an item, without the field that members have added to the first format.
+fn data_in_first_format(item: &Value) -> String {
+    let data = base64::decode(item["data"]["B"].as_str().unwrap_or_default()).unwrap();
+    data.escape_ascii().to_string().replace(r#",\"movedCount\":0"#, "")
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn slots_and_checkpoints_have_stored_data() {
     let data = |items: Vec<Value>| -> BTreeSet<_> {
-        let items = items.iter().map(|item| (kind_of(item), item["data"].to_string()));
+        let items = items.iter().map(|item| (kind_of(item), data_in_first_format(item)));
         items.filter(|(kind, _)| kind.contains("#member#") || kind.contains("#shard#")).collect()
     };
     let stored = data(items_of("894a76c").await);

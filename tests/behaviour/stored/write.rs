@@ -195,6 +195,51 @@ pub(super) async fn cared_schedule() -> Vec<serde_json::Value> {
     items(&engine).await
 }
 
+/// The jobs of the election `renamed`, after their rename.
+pub(super) fn renamed_jobs() -> [Job; 3] {
+    [
+        Job::on_trigger("hangs-2").at_least_once().replaces("hangs-1"),
+        Job::on_trigger("paused-2").at_most_once().replaces("paused-1"),
+        Job::on_trigger("withdrawn").at_most_once(),
+    ]
+}
+
+/// A schedule with a run and a pause that a declared rename has moved, and a trigger that was cancelled before it began.
+pub(super) async fn renamed_schedule() -> Vec<serde_json::Value> {
+    let engine = Embedded::in_memory().unwrap();
+    let locks = client(&engine, 50).build().await.unwrap();
+    let elector = Elector::builder(&locks, "renamed").candidate_name("web-1").build().unwrap();
+    let work = async |run: Run| Ok(run.leadership().guard(std::future::pending()).await?);
+    let first_release = Schedule::builder(&elector)
+        .job(Job::on_trigger("hangs-1").at_least_once(), work)
+        .job(Job::on_trigger("paused-1").at_most_once(), work)
+        .job(Job::on_trigger("withdrawn").at_most_once(), work);
+    let first_release = first_release.build().unwrap();
+    let service = first_release.start().unwrap();
+    tokio::time::sleep(MINUTE / 4).await;
+
+    let admin = first_release.admin();
+    admin.trigger("hangs-1").await.unwrap();
+    admin.pause("paused-1", "operator", "maintenance").await.unwrap();
+    admin.trigger("withdrawn").await.unwrap();
+    admin.cancel("withdrawn").await.unwrap();
+    tokio::time::sleep(MINUTE / 2).await;
+    service.shutdown().await.unwrap();
+
+    let elector = Elector::builder(&locks, "renamed").candidate_name("web-2").build().unwrap();
+    let jobs = renamed_jobs().into_iter();
+    let second_release = jobs.fold(Schedule::builder(&elector), |schedule, job| schedule.job(job, work));
+    forget(second_release.build().unwrap().start().unwrap());
+    tokio::time::sleep(MINUTE).await;
+    items(&engine).await
+}
+
+/// A checkpoint that was set before its group exists.
+pub(super) async fn imported_checkpoint(locks: &LockClient) {
+    let admin = ShardAdmin::new(locks, "imported").unwrap();
+    admin.set_checkpoint("early", checkpoint_of("early")).await.unwrap();
+}
+
 /// The value that a shard saves.
 pub(super) fn checkpoint_of(shard: &str) -> Vec<u8> {
     [shard.as_bytes(), &[0, 255]].concat()
