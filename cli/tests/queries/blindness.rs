@@ -59,7 +59,8 @@ fn viewer_that_is_cut_off_says_unknown_and_invents_nothing() {
         viewer.network.hang();
         ui.wait_for_without(ELECTION_PAGE, "<strong>unknown</strong>", &FALSE_CLAIMS);
         std::thread::sleep(LEASE);
-        ui.wait_for_without("/ui/", "could not read the record", &FALSE_CLAIMS);
+        ui.wait_for_without(ELECTION_PAGE, "could not read the record", &FALSE_CLAIMS);
+        ui.wait_for_without("/ui/", "The state of the table is unknown", &FALSE_CLAIMS);
         viewer.aws.table.wait_for_line("output", "leader_unknown");
 
         viewer.network.set_faults(Faults::default());
