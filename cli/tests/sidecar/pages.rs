@@ -178,7 +178,7 @@ fn forms_of_other_pages_are_refused() {
         (form("secret", "77"), 409),
         (valid_form.replace("do=take-out", "do=explode"), 404),
         (valid_form.replace("form=", "other="), 400),
-        (format!("{valid_form}&reason={}", "x".repeat(5_000)), 400),
+        (format!("{valid_form}&reason={}", "x".repeat(5_000)), 413),
     ] {
         let _case = case!(invalid_form);
         assert_status(&submit(own_origin, &invalid_form), status);
