@@ -19,23 +19,40 @@ use crate::error::{Error, ErrorKind};
 #[derive(Debug, Default)]
 pub(super) struct PostTermWrites(Mutex<Vec<(JoinHandle<()>, DropGuard)>>);
 
+/// What must happen before the process exits, if the elector stops while a job's results are unrecorded.
+pub(super) enum AtStop {
+    Nothing,
+    /// Some failures are reported only once the record shows them, so they must be reported at the stop.
+    Report(Reporter),
+    /// Dropped runs were reported, and no write has been tried yet that keeps the next leader from reporting them again.
+    AwaitFirstTry(Reporter),
+}
+
 impl PostTermWrites {
     /// Spawns a task that records the job's remaining results. Does nothing outside of a tokio runtime.
-    ///
-    /// `reporter` is set if some failures are reported only once the record shows them.
-    pub(super) fn spawn(&self, mut record: JobRecord, control: JobControl, reporter: Option<Reporter>) {
+    pub(super) fn spawn(&self, mut record: JobRecord, control: JobControl, at_stop: AtStop) {
         let Ok(runtime) = Handle::try_current() else { return };
         let stop = CancellationToken::new();
         let stop_guard = stop.clone().drop_guard();
 
         let task = runtime.spawn(async move {
-            if let Some(reporter) = reporter {
-                let retries = retry_until_recorded(&mut record, &control, &stop);
-                let has_ended = reporter.stopping.run_until_cancelled(retries).await.is_some();
-                if has_ended {
-                    return;
+            match at_stop {
+                AtStop::Nothing => {}
+                AtStop::Report(reporter) => {
+                    let retries = retry_until_recorded(&mut record, &control, &stop);
+                    let has_ended = reporter.stopping.run_until_cancelled(retries).await.is_some();
+                    if has_ended {
+                        return;
+                    }
+                    report_before_exit(&mut record, &control);
                 }
-                report_before_exit(&mut record, &control);
+                AtStop::AwaitFirstTry(reporter) => {
+                    let is_recorded = record_results(&mut record, &control).await.is_ok();
+                    drop(reporter);
+                    if is_recorded {
+                        return;
+                    }
+                }
             }
             retry_until_recorded(&mut record, &control, &stop).await;
         });

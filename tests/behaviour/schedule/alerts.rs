@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::*;
-use crate::support::{Lines, cut, millis};
+use crate::support::{Lines, cut, millis, slow};
 
 const DRAIN_TIMEOUT_MS: u64 = 5_000;
 const RUN_ID: &str = "bill@1970-01-01T00:00:01Z";
@@ -44,7 +44,7 @@ fn lost_alerts(lines: &Lines) -> Vec<String> {
 }
 
 /// The call after which a program exits.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 enum Main {
     ScheduleRun,
     Shutdown,
@@ -137,6 +137,69 @@ async fn alert_about_a_run_that_a_deploy_cuts_arrives_before_the_exit() {
 
             assert_eq!(inbox.ids(), [RUN_ID]);
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn alert_about_a_run_that_outlasts_the_drain_arrives_before_the_exit() {
+    for main in Main::ALL.into_iter().filter(|main| *main != Main::ShutdownAfterCampaign) {
+        let _case = case!(main);
+        let locks = scheduler().await;
+        let elector = new_elector(&locks);
+        let inbox = Inbox::default();
+        let receiver = inbox.clone();
+        let builder = Schedule::builder(&elector).job(bill(), |_| pending());
+        let builder = builder.on_failure(move |failure| receiver.clone().deliver_after(3_000, failure));
+
+        within(60_000, main.run(&elector, builder.build().unwrap())).await;
+
+        assert_eq!(inbox.ids(), [RUN_ID]);
+    }
+}
+
+/// After `campaign`, nothing drops the run before the hard limit, at which the next leader may already have begun.
+#[tokio::test(start_paused = true)]
+async fn next_leader_alerts_about_a_run_that_outlasts_the_lease() {
+    let [old, new] = scheduler().pair().await;
+    let inbox = Inbox::default();
+    let builder = |elector: &Elector| {
+        let receiver = inbox.clone();
+        let builder = Schedule::builder(elector).job(bill(), |_| pending());
+        builder.on_failure(move |failure| receiver.clone().deliver_after(3_000, failure))
+    };
+    let elector = new_elector(&old);
+    within(60_000, Main::ShutdownAfterCampaign.run(&elector, builder(&elector).build().unwrap())).await;
+
+    let _next = start_schedule(builder(&new_elector(&new)));
+    sleep(30_000).await;
+
+    assert_eq!(inbox.ids(), [RUN_ID]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_does_not_repeat_the_alert_about_a_run_that_outlasts_the_drain() {
+    for one_way_ms in [0, 5, 100] {
+        let _case = case!(one_way_ms);
+        let [old, new] = scheduler().pair().await;
+        let inbox = Inbox::default();
+        let start_replica = |locks: &TestClient| {
+            locks.faults.set(move |_| slow(one_way_ms, one_way_ms));
+            let receiver = inbox.clone();
+            let builder = Schedule::builder(&new_elector(locks))
+                .job(Job::once("bill", at_second(3)).at_most_once(), |_| pending());
+            start_schedule(builder.on_failure(move |failure| receiver.clone().deliver_after(0, failure)))
+        };
+        let (_, old_release) = start_replica(&old);
+        sleep(2_000).await;
+        let (schedule, _new_release) = start_replica(&new);
+        sleep(5_000).await;
+
+        shut_down(old_release).await.unwrap();
+        cut(&old.faults);
+        sleep(30_000).await;
+
+        assert_eq!(inbox.ids(), ["bill@1970-01-01T00:00:03Z"]);
+        assert_eq!(past_states(&schedule).await, ["interrupted"]);
     }
 }
 

@@ -47,7 +47,7 @@ struct Entry {
     attempts: u32,
     has_finished: bool,
     is_cancelled: bool,
-    /// The process in which the run has stopped early and returned, if that process was being replaced by a deploy.
+    /// The process in which the run has stopped early or was dropped, if that process was being replaced by a deploy.
     stopped_in_deploy_of: Option<usize>,
     /// The processes that have delivered an alert about the run before they exited.
     alerted_by: Vec<usize>,
@@ -70,6 +70,22 @@ struct Process {
     has_exited: AtomicBool,
     /// Until when the process can't reach DynamoDB, and what happens to its requests meanwhile.
     outage: Mutex<(Instant, Fault)>,
+}
+
+/// Notes in the ledger if a deploy ends an unfinished attempt, whether that attempt returns or is dropped.
+struct Attempt<'a> {
+    process: &'a Process,
+    job: usize,
+    has_finished: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let Process { number, ledger, is_replaced, .. } = self.process;
+        if !self.has_finished && is_replaced.load(SeqCst) {
+            ledger.update(self.job, |entry| entry.stopped_in_deploy_of = Some(*number));
+        }
+    }
 }
 
 impl Process {
@@ -111,7 +127,9 @@ impl Process {
     async fn work(self: Arc<Self>, index: usize, job: RandomJob, run: Run) -> WorkResult {
         self.ledger.update(index, |entry| entry.attempts += 1);
 
+        let mut attempt = Attempt { process: &self, job: index, has_finished: false };
         let Err(error) = job.check.take_steps(&run, job.steps).await else {
+            attempt.has_finished = true;
             self.ledger.update(index, |entry| entry.has_finished = true);
             if job.calls_finished {
                 run.finished();
@@ -121,10 +139,6 @@ impl Process {
 
         if job.clean_up_ms > 0 {
             sleep(job.clean_up_ms).await;
-        }
-        let has_time_left = !run.leadership().hard_limit_in().is_zero();
-        if self.is_replaced.load(SeqCst) && has_time_left {
-            self.ledger.update(index, |entry| entry.stopped_in_deploy_of = Some(self.number));
         }
         job.returns.after(error)
     }
@@ -171,7 +185,9 @@ async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) 
                 background.spawn(async move { _ = elector.hand_off().await });
             }
             3 => {
-                let job = rng.usize(..JOBS);
+                let statuses = admin.jobs().await.unwrap();
+                let running: Vec<_> = (0..statuses.len()).filter(|job| !statuses[*job].open.is_empty()).collect();
+                let job = rng.choice(running).unwrap_or_else(|| rng.usize(..JOBS));
                 let cancellation = admin.cancel(&format!("{job:02}")).await.unwrap();
                 ledger.update(job, |entry| entry.is_cancelled |= !cancellation.runs.is_empty());
             }
@@ -248,6 +264,7 @@ fn check_seeds(seeds: std::ops::Range<u64>) {
     };
     count("were repeated", |entry| entry.attempts > 1);
     count("were reported", |entry| !entry.alerted_by.is_empty());
+    count("were cancelled", |entry| entry.is_cancelled);
     count("stopped in a deploy", |entry| entry.stopped_in_deploy_of.is_some());
 }
 
