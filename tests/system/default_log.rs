@@ -39,6 +39,7 @@ async fn program_subprocess() {
         "deploy" => retry_and_deploy(&locks).await,
         "long_error" => lead_after_a_long_error(&locks).await,
         "log_crate" => leave_forwarding_to_the_log_crate_on(&locks).await,
+        "early_subscriber" => lead_under_an_early_blocking_subscriber(&engine).await,
         "late_subscriber" => lead_under_a_late_blocking_subscriber(&locks).await,
         other => panic!("there is no program {other}"),
     }
@@ -258,10 +259,29 @@ impl<S: tracing::Subscriber> Layer<S> for BlockingLayer {
     }
 }
 
-async fn lead_under_a_late_blocking_subscriber(locks: &LockClient) {
+/// Returns the flag that makes the subscriber block.
+fn install_blocking_subscriber() -> Arc<AtomicBool> {
     let is_armed = Arc::new(AtomicBool::new(false));
     let layer = BlockingLayer { is_armed: Arc::clone(&is_armed) };
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
+    is_armed
+}
+
+async fn lead_under_an_early_blocking_subscriber(engine: &Embedded) {
+    let is_armed = install_blocking_subscriber();
+    let locks = embedded_client(engine).await;
+
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    lead_beyond_a_lease(&elector, || is_armed.store(true, Ordering::SeqCst)).await;
+}
+
+#[test]
+fn blocking_subscriber_that_is_installed_before_the_client_delays_no_heartbeat() {
+    stderr_of("early_subscriber");
+}
+
+async fn lead_under_a_late_blocking_subscriber(locks: &LockClient) {
+    let is_armed = install_blocking_subscriber();
 
     let elector = Elector::builder(locks, "e").build().unwrap();
     lead_beyond_a_lease(&elector, || is_armed.store(true, Ordering::SeqCst)).await;
@@ -279,7 +299,7 @@ async fn guarded_work_stops_in_time_while_a_logger_blocks_the_keeper() {
     let faults = Faults::none();
     let engine = Embedded::in_memory().unwrap();
     let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
-    let locks = builder.timing(timing).build().await.unwrap();
+    let locks = builder.create_table().timing(timing).build().await.unwrap();
     let elector = Elector::builder(&locks, "e").build().unwrap();
     let leadership = elector.campaign().await.unwrap();
 
