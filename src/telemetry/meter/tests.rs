@@ -219,12 +219,12 @@ fn job_gauges_recover_after_dropped_events() {
     harness.send(&registered("a"));
     harness.send(&job_event(JobEvent::Registered));
     harness.send(&recorded(60.0, 10.0));
-    harness.drop_event(&recorded(120.0, 0.0));
+    harness.drop_event(&recorded(120.0, 70.0));
     metrics::with_local_recorder(&harness.recorder, || harness.meter.lost(1));
     let value =
         |metric: &str| harness.value(&format!("scheduled_job_{metric}_timestamp_seconds{{name=a,job_name=tick}}"));
     assert_eq!(value("next_run"), Some(120.0));
-    assert_eq!(value("last_success"), Some(10.0), "the record has forgotten it");
+    assert_eq!(value("last_success"), Some(70.0));
 }
 
 #[test]
