@@ -64,7 +64,7 @@ async fn main() -> anyhow::Result<()> {
                 if is_down { Err("the other side is down".into()) } else { Ok(()) }
             }
         })
-        .on_failure(async |failure| eprintln!("{failure}"))
+        .on_failure(async |failure| println!("alerting: {failure}"))
         .control_poll(SECOND)
         .build()?;
 

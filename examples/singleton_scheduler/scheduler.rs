@@ -21,10 +21,7 @@ pub(crate) fn start(locks: &LockClient, client: Client, table: String) -> Result
     // Later seconds wait for a slow run, and the timeout ends a run that hangs.
     let job = job.overlap(Overlap::Queue).timeout(Duration::from_secs(30));
 
-    let schedule = Schedule::builder(&elector)
-        .job(job, move |run| tick(run, client.clone(), table.clone()))
-        .on_failure(async |failure| eprintln!("{failure}"))
-        .build()?;
+    let schedule = Schedule::builder(&elector).job(job, move |run| tick(run, client.clone(), table.clone())).build()?;
     schedule.start()
 }
 

@@ -37,7 +37,7 @@ fn start(locks: &LockClient, outbox: Sender<u64>) -> Result<ServiceHandle, Error
             let outbox = outbox.clone(); // one clone of your state per run
             async move { Ok(send_mails(run, outbox).await?) }
         })
-        .on_failure(async |failure| eprintln!("{failure}"))
+        .on_failure(async |failure| println!("alerting: {failure}"))
         .build()?
         .start()
 }
@@ -74,14 +74,20 @@ async fn elected_and_running_for(
     (election, service, sent)
 }
 
+async fn last_state(locks: &LockClient) -> RunState {
+    let jobs = ScheduleAdmin::new(locks, "mailer").unwrap().jobs().await.unwrap();
+    jobs[0].past[0].state
+}
+
 #[tokio::test(start_paused = true)]
 async fn sends_ten_of_ten_through_a_deploy() {
     for time in times_in_a_run() {
-        let (_election, service, sent) = running_for(time).await;
+        let (election, service, sent) = running_for(time).await;
 
         service.shutdown().await.unwrap();
 
         assert_eq!(sent.try_iter().count(), 10, "deploy after {time:?}");
+        assert_eq!(last_state(election.locks()).await, RunState::Succeeded, "deploy after {time:?}");
     }
 }
 
@@ -123,6 +129,7 @@ async fn sends_ten_of_ten_through_an_outage_that_the_lease_survives() {
         sleep(10 * SECOND).await;
 
         assert_eq!(sent.try_iter().count(), 10, "outage after {time:?}");
+        assert_eq!(last_state(&locks).await, RunState::Succeeded, "outage after {time:?}");
         service.shutdown().await.unwrap();
     }
 }
