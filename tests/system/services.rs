@@ -98,7 +98,7 @@ impl Subprocess {
 /// therefore aborts the process after the drain timeout (R7).
 #[test]
 fn stuck_process_aborts_at_drain_timeout() {
-    for scenario in [Scenario::StuckAfterShutdown, Scenario::StuckAfterPartition] {
+    for scenario in [Scenario::StuckAfterShutdown, Scenario::StuckAfterPartition, Scenario::StuckInGuardedThread] {
         let _case = case!(scenario);
         let mut process = Subprocess::start(scenario);
         process.read_until("leading");

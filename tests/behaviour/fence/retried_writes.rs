@@ -243,6 +243,19 @@ async fn applied_write_is_not_reported_as_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retry_after_a_lost_request_reports_a_newer_term() {
+    let faults = first_fault(Fault::LoseRequest);
+    let counter = Counter::with_faults(&faults, 1).await;
+    let newer_token = number(counter.fence.number() + 1);
+    counter.table.put_request("counter").item("fencingToken", newer_token).send().await.unwrap();
+
+    let outcome = counter.fence.condition().send(counter.update_with_one("SET n = :one")).await;
+
+    assert_matches!(outcome, Ok(Fenced::Deposed));
+    assert_eq!(faults.calls().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn add_is_retried_if_dynamodb_has_not_applied_it() {
     let conflict_between_regions = Fault::Respond {
         status: 409,

@@ -3,9 +3,10 @@
 
 use std::future::IntoFuture;
 use std::pin::pin;
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
+use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::shards::Shard;
 use dynamo_elector::testing::{Fault, ScriptedGroup, ScriptedMember};
 use dynamo_elector::{Elector, Leadership, LockClient, ReleaseOutcome};
@@ -16,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::checks::{Requests, assert_contains, assert_in_range, assert_invalid, assert_unfinished, case, is_update};
-use crate::fixture::{TestClient, candidate, lock_user, plain};
+use crate::fixture::{TestClient, candidate, lock_user, plain, scheduler};
 use crate::setup::new_elector;
 use crate::support::{Lines, cut, millis, seconds, sleep, within};
 
@@ -122,6 +123,41 @@ async fn rival_waits_for_the_thread_of_elector_work_in_a_deploy() {
         async move { Ok(leadership.guard_blocking(|_| run()).await?) }
     };
     let service = new_elector(&leader, "job").run_in_background(work).unwrap();
+    step.wait_for_start().await;
+
+    let deploy = async { _ = service.elector().shutdown().await };
+    assert_rival_follows_step(&rival, step, deploy).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rival_waits_for_the_thread_of_on_elected_in_a_deploy() {
+    let leader = candidate().await;
+    let rival = rival_of(&leader).await;
+    let (mut step, run) = Step::new();
+    let mut run = Some(run);
+    let on_elected = move |leadership: Leadership| {
+        let run = run.take().expect("there is only one term");
+        async move { Ok(leadership.guard_blocking(|_| run()).await?) }
+    };
+    let service = Elector::builder(&leader, "job").on_elected(on_elected).start().unwrap();
+    step.wait_for_start().await;
+
+    let deploy = async { _ = service.elector().shutdown().await };
+    assert_rival_follows_step(&rival, step, deploy).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rival_waits_for_the_thread_of_a_job_in_a_deploy() {
+    let leader = scheduler().await;
+    let rival = rival_of(&leader).await;
+    let (mut step, run_step) = Step::new();
+    let run_step = Mutex::new(Some(run_step));
+    let work = move |run: Run| {
+        let run_step = run_step.lock().unwrap().take().expect("there is only one run");
+        async move { Ok(run.leadership().guard_blocking(|_| run_step()).await?) }
+    };
+    let job = Job::every("j", seconds(60)).at_most_once();
+    let service = Schedule::builder(&new_elector(&leader, "job")).job(job, work).build().unwrap().start().unwrap();
     step.wait_for_start().await;
 
     let deploy = async { _ = service.elector().shutdown().await };

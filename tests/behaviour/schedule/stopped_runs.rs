@@ -192,6 +192,19 @@ async fn run_that_finishes_in_the_drain_without_being_told_to_stop_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn run_that_ignores_every_signal_and_finishes_succeeds() {
+    for event in [Event::Deploy, Event::ShortOutage, Event::Cancel] {
+        for delivery in DELIVERIES {
+            let _case = case!(event, delivery);
+
+            let (report, _) = report_after(event, job(delivery), |_| work_for(5_000)).await;
+
+            assert_eq!(report, Report::once("succeeded", None));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn run_succeeds_whatever_it_checks_while_nothing_stops_it() {
     for check in Check::ALL {
         let _case = case!(check);
@@ -220,6 +233,19 @@ async fn run_that_stops_with_ok_for_an_operator_is_cancelled() {
             assert_eq!(report, Report::once("cancelled", None));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn passing_ensure_does_not_undo_a_cancellation() {
+    let clean_up_under_the_lease = async |run: Run| {
+        run.cancelled().await;
+        run.ensure(SECOND).unwrap();
+        Ok(())
+    };
+
+    let (report, _) = report_after(Event::Cancel, job(Delivery::AtLeastOnce), clean_up_under_the_lease).await;
+
+    assert_eq!(report, Report::once("cancelled", None));
 }
 
 #[tokio::test(start_paused = true)]

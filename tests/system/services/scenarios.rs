@@ -20,6 +20,7 @@ use crate::support::{embedded_client, http_client_builder};
 pub(super) enum Scenario {
     StuckAfterShutdown,
     StuckAfterPartition,
+    StuckInGuardedThread,
     JobOutlastsLease,
     JobEndsAsItIsDropped,
     DrainInTime,
@@ -33,9 +34,10 @@ pub(super) enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::StuckAfterShutdown,
         Self::StuckAfterPartition,
+        Self::StuckInGuardedThread,
         Self::JobOutlastsLease,
         Self::JobEndsAsItIsDropped,
         Self::DrainInTime,
@@ -58,6 +60,7 @@ impl Scenario {
         match self {
             Self::StuckAfterShutdown => block_thread_in_drain(TermEnd::Shutdown, Duration::from_secs(60)).await,
             Self::StuckAfterPartition => block_thread_in_drain(TermEnd::Partition, Duration::from_secs(60)).await,
+            Self::StuckInGuardedThread => block_guarded_thread_in_drain().await,
             Self::JobOutlastsLease => job_outlasts_lease().await,
             Self::JobEndsAsItIsDropped => job_ends_as_it_is_dropped().await,
             Self::DrainInTime => block_thread_in_drain(TermEnd::Shutdown, Duration::from_millis(300)).await,
@@ -113,6 +116,26 @@ async fn block_thread_in_drain(end: TermEnd, time: Duration) {
     });
     run.await.unwrap();
     println!("stopped by itself");
+}
+
+/// Shuts a leader down while a thread of `guard_blocking` needs half a minute, which an overtime would cover.
+async fn block_guarded_thread_in_drain() {
+    let (elector, _) = aborting_elector().await;
+    let leadership = elector.campaign().await.unwrap();
+    let (report_start, started) = tokio::sync::oneshot::channel();
+    let step = move |_| {
+        report_start.send(()).unwrap();
+        println!("leading");
+        std::thread::sleep(Duration::from_secs(30));
+        println!("woke up");
+    };
+
+    let deploy = async {
+        started.await.unwrap();
+        elector.shutdown().await;
+    };
+    let work = async move { _ = leadership.guard_blocking(step).await };
+    tokio::join!(work, deploy);
 }
 
 /// Runs a job that cuts its leader off, and never ends.
