@@ -72,17 +72,19 @@ struct Process {
     outage: Mutex<(Instant, Fault)>,
 }
 
-/// Notes in the ledger if a deploy ends an unfinished attempt, whether that attempt returns or is dropped.
+/// Notes in the ledger if a deploy drops an attempt. If an outage may have ended the term, the next leader reports it.
 struct Attempt<'a> {
     process: &'a Process,
     job: usize,
-    has_finished: bool,
+    has_returned: bool,
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        let Process { number, ledger, is_replaced, .. } = self.process;
-        if !self.has_finished && is_replaced.load(SeqCst) {
+        let Process { number, ledger, is_replaced, outage, .. } = self.process;
+        let (outage_until, _) = *outage.lock().unwrap();
+        let had_recent_outage = Instant::now() < outage_until + SECOND * 10;
+        if !self.has_returned && is_replaced.load(SeqCst) && !had_recent_outage {
             ledger.update(self.job, |entry| entry.stopped_in_deploy_of = Some(*number));
         }
     }
@@ -127,9 +129,9 @@ impl Process {
     async fn work(self: Arc<Self>, index: usize, job: RandomJob, run: Run) -> WorkResult {
         self.ledger.update(index, |entry| entry.attempts += 1);
 
-        let mut attempt = Attempt { process: &self, job: index, has_finished: false };
+        let mut attempt = Attempt { process: &self, job: index, has_returned: false };
         let Err(error) = job.check.take_steps(&run, job.steps).await else {
-            attempt.has_finished = true;
+            attempt.has_returned = true;
             self.ledger.update(index, |entry| entry.has_finished = true);
             if job.calls_finished {
                 run.finished();
@@ -139,6 +141,11 @@ impl Process {
 
         if job.clean_up_ms > 0 {
             sleep(job.clean_up_ms).await;
+        }
+        attempt.has_returned = true;
+        let has_time_left = !run.leadership().hard_limit_in().is_zero();
+        if self.is_replaced.load(SeqCst) && has_time_left {
+            self.ledger.update(index, |entry| entry.stopped_in_deploy_of = Some(self.number));
         }
         job.returns.after(error)
     }
