@@ -255,6 +255,8 @@ EXITS = {
     "sleep": (f"while term.sleep(0): say('step'); time.sleep({STEP})", "", True),
     "stop": (f"while term.sleep(0): say('step'); time.sleep({STEP})", "leader.stop()", True),
     "lost": (f"while not term.lost.is_set(): say('step'); time.sleep({STEP})", "", True),
+    "lost beside sleep": ("say('step')\n        while not term.lost.is_set(): time.sleep(1); term.sleep(1)", "", True),
+    "ensure beside sleep": ("say('step')\n        while True: term.ensure(); time.sleep(1); term.sleep(0)", "", True),
     "stop with a timeout": ("while term.sleep(0): say('step'); time.sleep(3600)", "leader.stop(10)", False),
     "no check": ("while True: say('step'); time.sleep(3600)", "", False),
     "only ensure": ("while True: term.ensure(); say('step'); time.sleep(3600)", "", False),
