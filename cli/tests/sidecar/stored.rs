@@ -39,6 +39,17 @@ fn stored_keys_of_once_outlast_an_election() {
     place.run("lock command/shared --once v8 -- false").ends_with(1);
 }
 
+/// The stored lock has run for the keys 1 to 102, of which its own record holds the last 100.
+#[test]
+fn stored_keys_of_once_hold_in_the_second_record() {
+    let place = stored_table("d37e208e");
+
+    for key in [1, 2, 3, 102] {
+        place.run(&format!("lock command/billing --once {key} -- false")).ok();
+    }
+    place.run("lock command/billing --once 103 -- false").ends_with(1);
+}
+
 #[test]
 #[ignore = "long: the gate runs it"]
 fn stored_crash_file_releases_its_lease() {

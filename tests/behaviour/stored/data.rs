@@ -39,7 +39,7 @@ pub(super) async fn items_of(commit: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    let record_counts = [4, 7, 33, 56, 65].into_iter().chain(std::iter::repeat(69));
+    let record_counts = [4, 7, 33, 56, 65].into_iter().chain([69; 13]).chain(std::iter::repeat(73));
     for (commit, records) in COMMITS.iter().zip(record_counts) {
         let (engine, _folder) = open(commit);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
@@ -241,6 +241,27 @@ async fn pauses_keep_the_timetables_of_their_jobs() {
         "cron 0 0 3 1 1 * 2099 UTC: maintenance, outdated false",
     ];
     assert_eq!(pauses, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_runs_and_pauses_and_withdrawn_triggers_hold() {
+    let (_, locks, _) = clients(items_of("d37e208e").await).await;
+    let admin = ScheduleAdmin::new(&locks, "renamed").unwrap();
+    let paused = admin.job("paused-2").await.unwrap().unwrap();
+    assert_eq!(paused.paused.unwrap().reason, "maintenance");
+
+    // The writer crashed before 00:02:00.
+    sleep(120_000).await;
+    let (elector, log) = (Elector::builder(&locks, "renamed").build().unwrap(), Log::default());
+    let jobs = write::renamed_jobs().into_iter();
+    let schedule = jobs.fold(Schedule::builder(&elector), |all, job| all.job(job, log.work()));
+    let _service = schedule.build().unwrap().start().unwrap();
+    sleep(120_000).await;
+
+    let ids = log.ids();
+    assert_eq!(ids.len(), 1, "{ids:?}");
+    assert!(ids[0].starts_with("hangs-1@trigger-"), "{ids:?}");
+    assert_eq!(admin.end_pauses("paused-1").await.unwrap(), ["paused-2"]);
 }
 
 async fn stored_item(commit: &str, key: &str) -> Value {

@@ -113,6 +113,22 @@ async fn notes_of_trouble_are_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failures_and_imported_checkpoints_are_read() {
+    let (_, locks, _) = clients(items_of("d37e208e").await).await;
+    let admin = |group| ShardAdmin::new(&locks, group).unwrap();
+
+    let failure = admin("failing").last_failure("fails").await.unwrap().unwrap();
+    assert_eq!(failure.member, "unlucky");
+    assert_eq!(failure.reason, "it fails");
+
+    let members = admin("limited").status().await.unwrap().members;
+    let limited = members.iter().find(|member| member.is_limited).unwrap();
+    assert_eq!(limited.failure.as_ref().unwrap().reason, "no disk");
+
+    assert_eq!(admin("imported").checkpoint("early").await.unwrap(), Some(write::checkpoint_of("early")));
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn shards_go_on_from_their_checkpoints() {
     let groups = [("numbered", &["0", "1", "3", "4", "5"][..]), ("named", &["stuck/São Paulo"])];

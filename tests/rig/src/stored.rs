@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// The commits that have left a table, the oldest first. A commit is added whenever a stored format changes.
 pub const COMMITS: &[&str] = &[
     "9c778bd", "1c65297", "894a76c", "c69a586", "98569609", "c46856da", "09ba20ff", "e08993ad", "db7533ab", "e46e884f",
-    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1",
+    "1bb7a936", "e74772ea", "272a4cc6", "eb56db77", "890a6e59", "eafc5898", "1cd9ad4b", "124c7cb1", "d37e208e",
 ];
 
 /// The commit `first` and all later ones.
