@@ -39,7 +39,7 @@ pub(super) async fn items_of(commit: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn files_are_read_and_written() {
-    let record_counts = [4, 7, 33, 56, 65].into_iter().chain([69; 13]).chain(std::iter::repeat(73));
+    let record_counts = [4, 7, 33, 56, 65].into_iter().chain([69; 13]).chain(std::iter::repeat(79));
     for (commit, records) in COMMITS.iter().zip(record_counts) {
         let (engine, _folder) = open(commit);
         let locks = LockClient::embedded(&engine, "locks").build().await.unwrap();
