@@ -354,7 +354,7 @@ def response_of_the_table_is_lost(user: User, form: Form) -> None:
 
     assert form.state() == before + 1, f"{form.state() - before} runs"
     assert "may have been done" in first, first
-    assert "stored before" in second, second
+    assert "had been sent before" in second and "Open the form again" not in second, second
 
 
 def held_lock_is_paused(user: User, other: Operator) -> None:

@@ -205,7 +205,7 @@ where
     let mut sent = pages.sent_forms.slot(form.id).lock_owned().await;
     let content = form.content();
     match &*sent {
-        Some(first) if first.content == content => Ok(format!("{}&form=repeated", first.page)),
+        Some(first) if first.content == content => Ok(repeated_page(&first.page)),
         Some(_) => Err(outdated("this form has been sent before, with other values")),
         None => {
             let page = act(pages, form).await?;
@@ -218,6 +218,11 @@ where
 /// The address of the `page` that shows a stored request.
 pub(super) fn result_page(page: String, tracked: &Result<TrackedRequest, TrackRequestError>) -> String {
     if tracked.is_ok() { page } else { format!("{page}&form=untracked") }
+}
+
+/// The address of `page` with the note that the form had been sent before.
+pub(super) fn repeated_page(page: &str) -> String {
+    format!("{page}&form=repeated")
 }
 
 /// The refusal of a form whose subject has changed since the form was shown.

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::extract::State;
 use axum::response::Response;
+use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::JobStatus;
 use maud::{Markup, html};
 
@@ -167,7 +168,14 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         runs: fields.get("runs").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
     };
     let stored = schedule.send_request(form.action, job, by, reason, &seen).await;
-    let mut request = stored.map_err(|error| forms::write_error(&error))?;
+    let mut request = match stored {
+        Ok(request) => request,
+        // A trigger is refused only if it is stored already. The advice to open the form again would run the job twice.
+        Err(error) if form.action == JobAction::Trigger && error.kind() == ErrorKind::Refused => {
+            return Ok(forms::repeated_page(&link(&election.name, job)));
+        }
+        Err(error) => return Err(forms::write_error(&error)),
+    };
 
     let subject =
         RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
