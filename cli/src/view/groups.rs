@@ -73,6 +73,10 @@ impl TrackedGroup {
         Ok(group)
     }
 
+    fn has_recent_read(&self) -> bool {
+        self.latest.borrow().as_ref().is_some_and(|(at, _)| at.elapsed() <= STALE_AFTER)
+    }
+
     /// `None` until the group has been read for the first time.
     fn latest_result(&self) -> Option<GroupReadResult> {
         if let Some(failure) = self.progress.failure() {
@@ -160,6 +164,12 @@ impl TrackedGroups {
         group.progress.wait_for_page(until_read).await;
         let no_response = || Err(unreadable_text(&ReadFailure::no_response(Instant::now())));
         Some(group.latest_result().unwrap_or_else(no_response))
+    }
+
+    /// Like [`read_for_page`](Self::read_for_page), for each group that has no recent read.
+    pub(crate) async fn wait_for_unread(&self) {
+        let unread: Vec<_> = self.lock().values().filter(|group| !group.has_recent_read()).cloned().collect();
+        futures::future::join_all(unread.iter().map(|group| self.read_for_page(&group.name))).await;
     }
 
     /// Starts a task that reads each group whose cached state is old. Dropping the handle does not cancel the task.

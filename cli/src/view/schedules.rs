@@ -89,6 +89,12 @@ impl TrackedSchedules {
         }
     }
 
+    /// Like [`TrackedSchedule::fresh_jobs`], for each schedule that has no recent read.
+    pub(crate) async fn wait_for_unread(&self) {
+        let unread: Vec<_> = self.lock().values().filter(|schedule| !schedule.latest().is_read()).cloned().collect();
+        futures::future::join_all(unread.iter().map(TrackedSchedule::fresh_jobs)).await;
+    }
+
     pub(super) fn has_failing_read(&self) -> bool {
         self.lock().values().any(|schedule| schedule.progress.failure().is_some())
     }

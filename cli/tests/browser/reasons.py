@@ -1,5 +1,8 @@
 """Whatever needs attention says why: reasons.py PROGRAM MOCK_TABLE [WORD]"""
 import re
+import signal
+import threading
+import urllib.request
 
 from browser import wait_for
 from cases import Cases, Setup, set_up
@@ -26,6 +29,20 @@ def shard_fails(setup: Setup, tab: str, url: str) -> None:
     setup.browser.go(tab, url)
     time_and_reason = r"\d\d:\d\d:\d\d UTC on web-a: .*exit code 3"
     wait_for("the reason", lambda: re.search(time_and_reason, setup.browser.text(tab)))
+
+
+def first_look_at_a_slow_table(setup: Setup) -> None:
+    """The first response must have the problems, because a browser without JavaScript gets no other."""
+    wait_for("the failure", lambda: "Failing" in setup.fleet.run("shards", "orders", "status", statuses=(0, 1)))
+    ui = setup.table.ui("unwatched-ui")
+
+    setup.table.process.send_signal(signal.SIGSTOP)
+    threading.Timer(1, setup.table.process.send_signal, [signal.SIGCONT]).start()
+    with urllib.request.urlopen(f"{ui}/ui/", timeout=20) as response:
+        page = response.read().decode()
+
+    assert "Failing on web-a" in page, "the overview lacks the failing shard"
+    assert "1 job" in page, "the overview lacks the jobs"
 
 
 def other_shard_is_paused(setup: Setup, tab: str, ui: str) -> None:
@@ -64,6 +81,7 @@ def main() -> None:
 
         cases.run("a shard fails: its group's page", shard_fails, setup, tab, f"{ui}shards?name=orders")
         cases.run("a shard fails: its own page", shard_fails, setup, tab, f"{ui}shard?name=orders&shard=1")
+        cases.run("a shard fails: the first look at a slow table", first_look_at_a_slow_table, setup)
         cases.run("another shard is paused", other_shard_is_paused, setup, tab, ui)
         cases.run("a triggered run starts", triggered_run_starts, setup, tab, ui)
         cases.run("a run is cancelled", run_is_cancelled, setup, tab, ui)

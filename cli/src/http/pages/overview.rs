@@ -22,7 +22,7 @@ use crate::view::{self, ElectionSnapshot, Mark};
 const MAX_ALERTS: usize = 50;
 /// The maximum number of rows in one HTML table. Users find further elections by a search.
 const MAX_ROWS: usize = 500;
-/// How long the page waits for fresh data from DynamoDB. After this time it shows the data that the server has.
+/// How long the page waits for fresh data from DynamoDB. After this time it shows the recent data that the server has.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Html<String> {
@@ -32,6 +32,9 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     view.schedules.refresh_due();
     let refresh = futures::future::join3(view.refresh_due(), view.groups.refresh_due(), view.discovery.refresh());
     _ = tokio::time::timeout(REFRESH_TIMEOUT, refresh).await;
+    // Groups and jobs are read only while somebody looks, so the first look has no earlier read to fall back on.
+    tokio::join!(view.groups.wait_for_unread(), view.schedules.wait_for_unread());
+
     let error = view.error();
     let all = view.elections();
     let groups = view.groups.latest();
