@@ -19,6 +19,7 @@
 mod ancestor_leases;
 mod clock;
 mod command_line;
+mod controlling_terminal;
 mod decide;
 mod driver;
 mod files;

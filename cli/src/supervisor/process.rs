@@ -58,7 +58,6 @@ pub(crate) use requirements::check_system;
 pub(crate) use right_to_kill::check_right_to_kill;
 pub(crate) use shim::raise_file_limit;
 pub(crate) use start_error::TemporaryStartError;
-pub(crate) use terminal::is_in_foreground;
 pub(crate) use tree::ProcessTree;
 pub(crate) use unkillable::unkillable_processes;
 

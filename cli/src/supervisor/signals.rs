@@ -2,8 +2,6 @@
 //!
 //! This program may be PID 1 of a container. The kernel drops each signal that PID 1 neither handles nor blocks.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -18,10 +16,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::clock::boot_time;
+use super::controlling_terminal::{has_terminal, is_in_foreground, is_terminal_closed};
 use super::decide::{
     CTRL_Z_WINDOW, CommandEvent, CtrlCTarget, SighupMeaning, SignalSender, StopRequests, SuspendAnswer,
 };
-use super::process::is_in_foreground;
 use crate::output::{copy_to_terminal, report_in_background};
 
 /// The signal mask with which this process was started.
@@ -446,21 +444,6 @@ fn signal_own_group(signal: Signal) {
     if let Err(error) = kill_current_process_group(signal) {
         report_in_background(format!("can't send signal {} to this process's group: {error}", signal.as_raw()));
     }
-}
-
-/// Whether this process has a controlling terminal. Testing stdin would not do, because stdin may be redirected.
-fn has_terminal() -> bool {
-    std::fs::File::open("/dev/tty").is_ok()
-}
-
-/// Whether the controlling terminal has been closed. Darwin can still open it then, so an empty write tests it too.
-fn is_terminal_closed() -> bool {
-    // Without O_NONBLOCK, the write would wait behind other output after Ctrl-S.
-    let terminal = std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open("/dev/tty");
-    let written = terminal.and_then(|mut terminal| terminal.write(&[]));
-
-    // Other errors, such as a lack of file descriptors, say nothing about the terminal.
-    written.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENXIO | libc::EIO)))
 }
 
 /// The bit mask of the signals that this program was started to ignore, for example by `nohup`. The command ignores

@@ -14,8 +14,8 @@ use std::process::{ChildStdout, ExitCode, Stdio};
 use anyhow::Context;
 use nix::sys::signal::{SIGTTOU, SigSet};
 use rustix::fs::{FileType, fstat};
-use rustix::process::{Pid, Signal, getpgid, getpgrp};
-use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use rustix::process::{Pid, Signal, getpgrp};
+use rustix::termios::tcsetpgrp;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
@@ -27,6 +27,7 @@ use super::helper_process::HelperProcess;
 use super::send_signal::SignalTarget;
 use crate::exit;
 use crate::output::report;
+use crate::supervisor::controlling_terminal::{foreground_group, is_in_foreground};
 use crate::supervisor::decide::SignalSender;
 use crate::supervisor::signals::sender_of;
 
@@ -54,15 +55,6 @@ impl HelperProcess for TerminalGroupLeader {
             }
         }
     }
-}
-
-/// Whether Ctrl-C at the terminal reaches this process.
-pub(crate) fn is_in_foreground() -> bool {
-    foreground_group().is_some_and(|group| getpgid(None) == Ok(group))
-}
-
-fn foreground_group() -> Option<Pid> {
-    tcgetpgrp(File::open("/dev/tty").ok()?).ok()
 }
 
 /// The shell job to which the supervisor belongs, if that job is in the terminal's foreground.
