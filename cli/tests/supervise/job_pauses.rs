@@ -92,6 +92,24 @@ fn pause_gives_up_on_a_daemon_that_a_run_has_started() {
 }
 
 #[test]
+#[ignore = "long: the gate runs it"]
+fn pause_gives_up_on_a_trigger_that_no_leader_serves() {
+    let (place, mut cron) = start_cron("#: name=j\n@manually true", &[]);
+    wait_for_job(&place, "j");
+    cron.signal(Signal::TERM);
+    assert_eq!(cron.code(), 0);
+    place.run("jobs e trigger j").ok();
+    let mut pause = place.logged(place.command(PAUSE));
+    place.wait_for_line("output", "waiting: a triggered run has yet to start");
+
+    // The command waits for 30 s, and so does `code`.
+    std::thread::sleep(Duration::from_secs(20));
+
+    assert_eq!(pause.code(), exit::UNKNOWN);
+    place.wait_for_line("output", "paused, but a triggered run has yet to start");
+}
+
+#[test]
 fn pause_that_is_ended_during_the_wait_is_no_success() {
     let (place, _cron) = start_with_run();
     let mut pause = start_waiting_pause(&place);

@@ -17,8 +17,8 @@ use crate::supervisor::AncestorLeases;
 use crate::view::job::since;
 
 const MAY_BE_WORKING: &str = "the pause is stored, but the job may still be working";
-/// How long a wait without a limit waits for background processes, which may be daemons that never end.
-const BACKGROUND_LIMIT: Duration = Duration::from_secs(30);
+/// How long a wait without a limit waits for an obstacle that [may never end](Obstacle::may_never_end).
+const ENDLESS_OBSTACLE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn wait_until_stopped(
     schedule: &ScheduleTarget,
@@ -30,7 +30,7 @@ pub(super) async fn wait_until_stopped(
     let mut terms = Terms::default();
     let mut confirmed = None;
     let mut latest = requested.since;
-    let mut waits_for_background_since = None;
+    let mut endless_obstacle_since = None;
 
     loop {
         // If somebody has ended the pause and begun another, the leader must confirm that one too.
@@ -65,8 +65,10 @@ pub(super) async fn wait_until_stopped(
         }
 
         let mut is_over = wait.is_over();
-        if matches!(obstacle, Obstacle::Background(_)) && wait.time_left().is_none() {
-            is_over = waits_for_background_since.get_or_insert_with(Instant::now).elapsed() >= BACKGROUND_LIMIT;
+        if obstacle.may_never_end(&terms) && wait.time_left().is_none() {
+            is_over = endless_obstacle_since.get_or_insert_with(Instant::now).elapsed() >= ENDLESS_OBSTACLE_LIMIT;
+        } else {
+            endless_obstacle_since = None;
         }
         if is_over {
             return Ok(RequestOutcome::in_progress(unfinished));
@@ -97,6 +99,15 @@ impl<'a> Obstacle<'a> {
 
         let mut live_work = status.background.iter().filter(|work| terms.may_be_live(work.fencing_token));
         live_work.find(|work| !is_same_run(&work.run, own_run)).map(|work| Self::Background(&work.run))
+    }
+
+    /// A background process may be a daemon, and a trigger needs a leader.
+    fn may_never_end(self, terms: &Terms) -> bool {
+        match self {
+            Self::Run(_) => false,
+            Self::Trigger => terms.has_no_leader(),
+            Self::Background(_) => true,
+        }
     }
 
     fn text(self, job: &str) -> String {
@@ -183,6 +194,10 @@ struct Terms {
 impl Terms {
     fn may_be_live(&self, fencing_token: u64) -> bool {
         fencing_token >= self.first_live
+    }
+
+    fn has_no_leader(&self) -> bool {
+        self.latest.as_ref().is_some_and(|(token, _)| !self.may_be_live(*token))
     }
 
     fn live_runs<'a>(&self, status: &'a JobStatus) -> impl Iterator<Item = &'a RunStatus> {
