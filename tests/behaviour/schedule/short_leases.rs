@@ -6,9 +6,12 @@ use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::testing::Fault;
 use dynamo_elector::{Elector, WorkResult};
 
-use crate::checks::case;
+use crate::checks::{assert_in_range, case};
 use crate::fixture::scheduler;
 use crate::support::{seconds, sleep};
+
+/// Leaves less than 3 s of the lease. The term survives it, whenever the heartbeat is retried.
+const SHORT_OUTAGE_MS: u64 = 5_000;
 
 /// Takes steps for 15 s, unless too little of the lease is left for one.
 async fn take_steps(run: Run) -> WorkResult {
@@ -48,18 +51,20 @@ where
 
 #[tokio::test(start_paused = true)]
 async fn at_least_once_run_that_stops_because_little_of_the_lease_is_left_is_repeated() {
-    for outage_ms in [6_000, 9_000, 30_000] {
+    for outage_ms in [SHORT_OUTAGE_MS, 9_000, 30_000] {
         let _case = case!(outage_ms);
 
-        let result = result_after_outage(outage_ms, job().at_least_once(), take_steps).await;
+        let (state, attempts) = result_after_outage(outage_ms, job().at_least_once(), take_steps).await;
 
-        assert_eq!(result, ("succeeded", 2));
+        assert_eq!(state, "succeeded");
+        // The second attempt stops too if it begins before the first heartbeat after the outage.
+        assert_in_range("the attempts", attempts, 2..=3);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn at_most_once_run_that_stops_because_little_of_the_lease_is_left_fails() {
-    let result = result_after_outage(6_000, job().at_most_once(), take_steps).await;
+    let result = result_after_outage(SHORT_OUTAGE_MS, job().at_most_once(), take_steps).await;
 
     assert_eq!(result, ("failed", 1));
 }
@@ -73,7 +78,7 @@ async fn run_that_fails_after_it_has_seen_the_lease_recover_is_not_repeated() {
         Err("no disk".into())
     };
 
-    assert_eq!(result_after_outage(6_000, job().at_least_once(), fail_after_outage).await, ("failed", 1));
+    assert_eq!(result_after_outage(SHORT_OUTAGE_MS, job().at_least_once(), fail_after_outage).await, ("failed", 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -83,5 +88,5 @@ async fn run_that_completes_while_little_of_the_lease_is_left_succeeds() {
         Ok(())
     };
 
-    assert_eq!(result_after_outage(6_000, job().at_least_once(), end_in_outage).await, ("succeeded", 1));
+    assert_eq!(result_after_outage(SHORT_OUTAGE_MS, job().at_least_once(), end_in_outage).await, ("succeeded", 1));
 }
