@@ -87,7 +87,8 @@ fn promise_holds_through_a_handoff_a_pause_and_a_stop() {
         let place = Place::new();
         let one = sidecar(&place, "one");
         let two = sidecar(&place, "two");
-        let lease = Lease::take(&one.server, WAIT_FOR_TERM);
+        // This client never releases, so its rival also waits for the ttl after its last renewal.
+        let lease = Lease::take(&one.server, &format!("{WAIT_FOR_TERM}&ttl=5s"));
 
         let _operator;
         match end {

@@ -280,6 +280,12 @@ impl Trial {
     }
 
     fn check_top(&mut self) -> Result<(), String> {
+        // `top` offers no pause while it shows one, so the other operator pauses during the confirmation.
+        let is_paused_meanwhile = self.case.situation == Situation::Paused;
+        if is_paused_meanwhile {
+            self.place.run("resume e").ok();
+        }
+
         let (_top, terminal) = start_on_controlling_terminal(self.place.command("top"));
         let mut screen = Screen { terminal, output: Vec::new() };
         let text_when_ready = if self.case.request == Request::Resume { "Paused by" } else { "web-1" };
@@ -288,7 +294,12 @@ impl Trial {
 
         // The key for a request is the first letter of its verb, and `y` confirms the request.
         let key = &self.case.request.verb()[..1];
-        write!(screen.terminal, "{key}y").unwrap();
+        write!(screen.terminal, "{key}").unwrap();
+        if is_paused_meanwhile {
+            wait_until("the confirmation", || screen.text().contains("Pause e? y/N"));
+            self.place.run("pause e --yes --keep-leader --by bob").ok();
+        }
+        write!(screen.terminal, "y").unwrap();
 
         self.wait_for_outcome(self.case.outcome.label(), || screen.text())
     }

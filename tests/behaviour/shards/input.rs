@@ -39,9 +39,9 @@ async fn records_of_format_1_open() {
     assert_eq!(status.members[1].weight, 2);
     assert_eq!(status.members[1].max_shards, Some(100));
 
-    // A pause only raises the revision from 41 to 42, and changes the shard's entry in `owners` from `bb` to `Bb`.
+    // A pause raises the revision from 41 to 42, notes it, and changes the shard's entry in `owners` from `bb` to `Bb`.
     fleet.admin().pause(["c"]).await.unwrap();
-    let written = MAP.replace("41", "42").replace("bb", "Bb");
+    let written = MAP.replace("41", "42").replace("bb", "Bb").replace('}', r#","paused":[42,0]}"#);
     assert_eq!(raw(fleet.engine(), "g#shards").await.unwrap()["shardMap"], text(&written));
 
     let position = [("fencingToken", number(40)), ("checkpointNumber", number(9))];

@@ -11,6 +11,8 @@
 //! | `loses-responses` | a write is applied, and then it and all further requests get the status 500 |
 //! | `enforces POLICY` | the requests that this IAM policy does not allow are denied |
 
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
 use std::sync::{Arc, Mutex};
 
 use dynamo_elector::Embedded;
