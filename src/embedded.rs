@@ -5,6 +5,7 @@ mod engine;
 #[cfg(feature = "test-util")]
 mod faults;
 mod file;
+mod unfinished_table;
 mod write_lock;
 
 use std::path::Path;

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::file::{Access, DatabaseFile, Unusable};
+use super::unfinished_table;
 use crate::error::{Error, ErrorKind};
 
 /// The error code of all responses once the database file is gone. DynamoDB has no such code, and the store treats it
@@ -98,7 +99,15 @@ fn run_jobs(mut file: DatabaseFile, jobs: mpsc::Receiver<Job>) {
             continue;
         }
 
-        let response = dispatch_to_file(&mut file, &job.operation, &job.body);
+        let mut response = dispatch_to_file(&mut file, &job.operation, &job.body);
+        if response.status == 500
+            && let Some(table) = unfinished_table::missing_table(&response.body)
+        {
+            let path = file.path().to_owned();
+            // This fails if another process has completed the table. Any other cause fails the request again.
+            _ = file.run(Access::Write, |_| unfinished_table::complete(&path, &table));
+            response = dispatch_to_file(&mut file, &job.operation, &job.body);
+        }
         let _ = job.response_sender.send(response);
     }
 }

@@ -138,6 +138,10 @@ impl DatabaseFile {
         Ok(result)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.paths[DATABASE]
+    }
+
     fn database(&self) -> Result<&Database, Unusable> {
         self.database.as_ref().map_err(|why| Unusable::Gone(why.clone()))
     }

@@ -141,3 +141,14 @@ async fn writers_take_turns() {
     log.unlock().unwrap();
     write.await.unwrap();
 }
+
+/// The engine commits a table's description before it creates the SQLite table for the items.
+#[test]
+fn table_whose_creator_was_killed_can_be_used() {
+    let place = Place::with_table();
+    place.block_table().execute_batch("DROP TABLE locks; COMMIT").unwrap();
+
+    let done = place.run("lock k --wait 10s -- echo ran").ok();
+
+    assert_eq!(done.stdout, "ran\n");
+}
