@@ -132,7 +132,11 @@ pub(super) const SAME: &[Script] = &[
     job("setsid sh -c 'echo > busy.out; sleep 0.3; rm busy.out; echo tidy > gc.out' &", "tidy").like_flock(),
     job("coproc { sort > sorted.out; }; echo line >&${COPROC[1]}", "line").like_flock(),
     job("sleep 20 & trap 'kill $!' EXIT; sleep 0.3", "next 0").like_flock(),
-    job("exec > >(tee log.out); echo deployed", "deployed").like_flock().with_both_guards(),
+    // `flock` does not wait for `tee`, so without `cat` the order of the lines would vary.
+    job("exec > >(tee log.out); echo deployed", "deployed")
+        .called("set -o pipefail; WRAP bash job | cat")
+        .like_flock()
+        .with_both_guards(),
     job("timeout 0.1 sleep 20", "next 124"),
     job("all: a b\na b:\n\t@echo made > $@.out\nouter:\n\t+@$(W) make -sf job", "made")
         .called("make -sj2 -f job outer W=\"WRAP\""),
