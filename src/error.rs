@@ -265,9 +265,20 @@ impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.kind, self.message)?;
         if let Some(source) = &self.source {
-            write!(f, " ({source})")?;
+            write!(f, " ({})", without_session_token(&source.to_string()))?;
         }
         Ok(())
+    }
+}
+
+/// Cuts a message off after the name of the header that carries the AWS session token. A refusal of a signature repeats
+/// the signed headers.
+pub(crate) fn without_session_token(message: &str) -> String {
+    const HEADER: &str = "x-amz-security-token";
+
+    match message.to_ascii_lowercase().find(HEADER) {
+        Some(start) => format!("{}…", &message[..start + HEADER.len()]),
+        None => message.to_owned(),
     }
 }
 

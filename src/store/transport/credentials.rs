@@ -24,9 +24,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::error::without_session_token;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::panics::describe_panic;
-use crate::store::error_text::{with_sources, without_session_token};
+use crate::store::error_text::with_sources;
 
 /// The time limit for one load.
 ///

@@ -1,5 +1,7 @@
 //! DynamoDB's refusal of a signature repeats the signed headers. No report may contain the session token among them.
 
+use aws_sdk_dynamodb::error::SdkError;
+use aws_sdk_dynamodb::operation::get_item::GetItemError;
 use dynamo_elector::{Elector, Error, WorkResult};
 
 use crate::checks::{assert_contains, assert_lacks, case};
@@ -69,4 +71,34 @@ async fn refusal_in_a_single_line_is_quoted_without_the_session_token() {
 
     assert_contains(&error, "The signature does not match.");
     assert_lacks(&error, "SECRET");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sources_of_an_error_lack_the_session_token() {
+    let error = signature_error(SIGNATURE_REFUSAL).await;
+
+    for source in anyhow::Error::new(error.clone()).chain() {
+        assert_lacks(format!("{source} {source:?} {source:#?}"), "SECRET");
+    }
+    let as_main_prints_it = format!("{:?}", anyhow::Error::new(error));
+    assert_contains(&as_main_prints_it, "The Canonical String");
+    assert_lacks(&as_main_prints_it, "SECRET");
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_without_a_session_token_is_the_error_of_the_sdk() {
+    let error = signature_error("Signature expired").await;
+
+    let source = std::error::Error::source(&error).unwrap();
+
+    assert!(source.is::<SdkError<GetItemError>>(), "{source:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_output_of_failed_work_lacks_the_session_token() {
+    let locks = lock_user().await;
+
+    let result = locks.acquire("job").run(async |_| Err::<(), _>(SIGNATURE_REFUSAL.into())).await;
+
+    assert_lacks(format!("{:?}", result.unwrap_err()), "SECRET");
 }
