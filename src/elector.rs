@@ -25,6 +25,7 @@ mod leader_listener;
 mod leadership;
 mod membership;
 mod observer;
+mod run_threads;
 mod service;
 mod signals;
 mod status_publisher;
@@ -50,6 +51,8 @@ use leader_listener::LeaderListener;
 pub use leadership::{Leadership, LeadershipView};
 pub use observer::{Observer, ObserverBuilder};
 pub use run::ServiceHandle;
+#[cfg(feature = "schedule")]
+pub(crate) use run_threads::RunThreads;
 pub use service::{Demoted, Service, TermEnded};
 #[cfg(feature = "shards")]
 pub(crate) use signals::at_signal;

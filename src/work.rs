@@ -8,9 +8,9 @@ use std::{pin::Pin, time::Duration};
 use futures::FutureExt;
 use tokio::task::coop::unconstrained;
 
-use crate::error::{BoxError, Error, ErrorKind};
+use crate::error::{BoxError, Error, ErrorKind, without_session_token};
 use crate::panics::{catch_panic, catch_panic_message, panic_text};
-use crate::store::{error_chain, without_session_token};
+use crate::store::error_chain;
 
 /// The result of your work, which may fail with any error.
 ///

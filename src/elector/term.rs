@@ -36,6 +36,8 @@ struct Shared {
     /// Whether a schedule runs its jobs in this term.
     #[cfg(feature = "schedule")]
     has_schedule: AtomicBool,
+    /// Whether that schedule has begun, and has not returned.
+    is_schedule_unfinished: AtomicBool,
     /// Whether user code has received the error that says that this term is ending.
     is_end_reported: AtomicBool,
     drop_signs: DropSigns,
@@ -56,6 +58,7 @@ impl TermControl {
                 is_handed_off: AtomicBool::new(false),
                 #[cfg(feature = "schedule")]
                 has_schedule: AtomicBool::new(false),
+                is_schedule_unfinished: AtomicBool::new(false),
                 is_end_reported: AtomicBool::new(false),
                 drop_signs: DropSigns::default(),
                 kept_lock: Mutex::new(None),
@@ -141,7 +144,19 @@ impl TermControl {
     #[cfg(feature = "schedule")]
     pub(super) fn begin_schedule(&self) -> bool {
         let had_schedule = self.shared.has_schedule.swap(true, Ordering::AcqRel);
+        if !had_schedule {
+            self.shared.is_schedule_unfinished.store(true, Ordering::Release);
+        }
         !had_schedule
+    }
+
+    #[cfg(feature = "schedule")]
+    pub(super) fn finish_schedule(&self) {
+        self.shared.is_schedule_unfinished.store(false, Ordering::Release);
+    }
+
+    pub(super) fn is_schedule_unfinished(&self) -> bool {
+        self.shared.is_schedule_unfinished.load(Ordering::Acquire)
     }
 
     pub(super) fn set_leadership_exists(&self, exists: bool) {

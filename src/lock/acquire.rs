@@ -33,6 +33,7 @@ const MIN_REFRESH: Duration = Duration::from_millis(1);
 /// process has seen nothing yet. So a try or a [limited wait](Self::wait_up_to) goes on beyond its limit if the holder's
 /// last heartbeat is a lease old by the wall clock, and if the takeover is at most 13 seconds away. It gives up if the
 /// record changes meanwhile. For a limit that is strict even then, wrap the acquisition in `tokio::time::timeout`.
+/// Each key needs a wait of its own, so try many keys concurrently.
 ///
 /// For a longer lease, add [`take_over_if_stale`](Self::take_over_if_stale). For a holder that may be a third-party
 /// client, whose heartbeats carry no time, add [`take_over_if_dead`](Self::take_over_if_dead).

@@ -205,23 +205,21 @@ impl Job {
 
     /// Drops an attempt that takes longer than `timeout`, and counts it as failed. Default: no limit.
     ///
-    /// What the attempt has started [goes on](crate#what-can-outlive-a-lease), beside a retry or the next occurrence.
-    /// A timeout does not end the term, so it fires no token and `ensure` still passes. Give a thread its own token:
+    /// A thread of [`guard_blocking`](crate::LeadershipView::guard_blocking) can't be dropped. If it outlives an attempt
+    /// that has not succeeded, its `ensure` fails and its `token` fires. Unless the job allows overlapping runs, a retry
+    /// or the next occurrence waits for the thread, for up to 60 s.
+    ///
+    /// Anything else that the attempt has started [goes on](crate#what-can-outlive-a-lease), beside a retry or the next
+    /// occurrence.
     ///
     /// ```
     /// use std::time::Duration;
     /// use dynamo_elector::{WorkResult, schedule::Run};
-    /// use tokio_util::sync::CancellationToken;
     ///
     /// async fn export(run: Run) -> WorkResult {
-    ///     let stop = CancellationToken::new();
-    ///     let _stop_on_drop = stop.clone().drop_guard();
-    ///     let write_pages = move |view: dynamo_elector::LeadershipView| -> WorkResult {
+    ///     let write_pages = |view: dynamo_elector::LeadershipView| -> WorkResult {
     ///         for page in 0..100 {
     ///             view.ensure(Duration::from_secs(1))?;
-    ///             if stop.is_cancelled() {
-    ///                 return Err("the run was dropped".into());
-    ///             }
     ///             println!("writing page {page}");
     ///         }
     ///         Ok(())

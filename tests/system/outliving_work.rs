@@ -83,7 +83,7 @@ impl HeldThread {
     }
 }
 
-/// The first attempt blocks beyond its timeout, and the second attempt lets that thread go on.
+/// The first attempt blocks in `spawn_blocking` beyond its timeout, and the second attempt lets that thread go on.
 async fn blocking_job(run: Run, thread: HeldThread, drop_guard: Remedy) -> WorkResult {
     if run.attempt() > 1 {
         thread.release().await;
@@ -92,10 +92,8 @@ async fn blocking_job(run: Run, thread: HeldThread, drop_guard: Remedy) -> WorkR
 
     let stop = CancellationToken::new();
     let _stop_on_drop = (drop_guard == Remedy::Applied).then(|| stop.clone().drop_guard());
-    let leadership = run.leadership();
-    leadership
-        .guard_blocking(move |view| thread.step_if(|| view.ensure(Duration::ZERO).is_ok() && !stop.is_cancelled()))
-        .await?;
+    let may_step = move || run.leadership().ensure(Duration::ZERO).is_ok() && !stop.is_cancelled();
+    tokio::task::spawn_blocking(move || thread.step_if(may_step)).await?;
     Ok(())
 }
 

@@ -2,8 +2,8 @@
 //!
 //! People edit commands and times, several lines at once. Many lines have the same times, so a leader sometimes guesses
 //! wrong which new line continues which old line. In every third seed people also undo edits. Runs fail, and leave
-//! background work. Requests and responses are lost, the table is down, wall clocks step by hours, and leaders crash or
-//! are replaced. Time passes in whole seconds.
+//! threads or background work. Requests and responses are lost, the table is down, wall clocks step by hours, and
+//! leaders crash or are replaced. Time passes in whole seconds.
 //!
 //! Some edits change a path in all lines. In every fourth seed all edits do, so that the oracle can check S10 for each
 //! line, whatever the leader has guessed.
@@ -27,7 +27,7 @@ use crate::plan::{
     CatchUp, Control, Delivery, FailureReport, FailureTracker, JobState, JobTerm, Overlap, Policy, RemovedJobs,
     RenameSource, RequestKind, Retries, RunEnd, Timetable,
 };
-use crate::protocol::{ClockReading, TableTime};
+use crate::protocol::{ClockReading, OVERTIME, TableTime};
 
 /// A leader that has not reached the table for this many seconds has lost its lease.
 const LEASE: i64 = 10;
@@ -76,9 +76,18 @@ struct Driver {
     former_names: Vec<(String, RenameSource)>,
     /// The removed jobs whose runs this job waits for, each with the deadline of the wait.
     awaited: Vec<(String, Timestamp)>,
+    left_thread: Option<LeftThread>,
     /// Until when the driver waits for a response that will not come.
     blocked_until: i64,
     has_retired: bool,
+}
+
+/// A thread that has outlived a failed attempt.
+#[derive(Debug, Clone, Copy)]
+struct LeftThread {
+    ends_at: i64,
+    /// When the job stops waiting for the thread, by the leader's clock.
+    wait_until: Timestamp,
 }
 
 struct World {

@@ -28,7 +28,7 @@ const EXPECTED: [(Mutant, &str, &[&str]); 41] = [
     (Mutant::ResumeDropsAll, "the end of a pause drops all that is due", &["S6", "S10"]),
     (Mutant::RescheduleDropsAll, "a new timetable drops all that is due", &["S6"]),
     (Mutant::BacklogCutShort, "only the latest of a backlog runs, although the job wants all", &["S6"]),
-    (Mutant::RetiresWhileRunning, "a removed job forgets its runs", &["S2"]),
+    (Mutant::RetiresWhileRunning, "a removed job forgets its runs", &["S2", "S7"]),
     (Mutant::FailureInDrainInterrupts, "a failure during a drain counts as an interruption", &["S7"]),
     (Mutant::DrainMakesLate, "the wait for a drain makes an occurrence late", &["S6"]),
     (Mutant::EditedJobIsNew, "an edited job begins anew under its new name", &["S2", "S4", "S5", "S6"]),

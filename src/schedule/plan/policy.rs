@@ -122,7 +122,7 @@ impl Policy {
         }
     }
 
-    pub(super) fn max_concurrent_runs(self) -> usize {
+    pub(crate) fn max_concurrent_runs(self) -> usize {
         match self.overlap {
             Overlap::Skip | Overlap::Queue | Overlap::Cancel => 1,
             Overlap::Allow { at_most } => at_most.max(1),

@@ -373,3 +373,49 @@ async fn shard_whose_thread_hangs_for_ever_moves_within_80_seconds() {
         step.end();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_work_of_a_shard_restarts_only_after_its_thread() {
+    let (report_start, mut starts) = unbounded_channel();
+    let work = move |shard: Shard| {
+        let _ = report_start.send(shard);
+        sleep(1_000).map(|()| Err("a step has timed out".into()))
+    };
+    let group = ScriptedGroup::new("g", work).await.unwrap();
+    let _member = group.join(|member| member.count(1)).await.unwrap();
+    let shard = starts.recv().await.unwrap();
+    let (mut step, run) = Step::new();
+    assert_unfinished(shard.guard_blocking(|_| run()).now_or_never());
+    step.wait_for_start().await;
+
+    sleep(40_000).await;
+    assert!(starts.is_empty(), "the shard has restarted beside its thread");
+    shard.ensure(Duration::ZERO).unwrap_err();
+    drop(shard);
+    step.end();
+
+    within(5_000, starts.recv()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_work_of_an_elector_restarts_only_after_its_thread() {
+    let leader = candidate().await;
+    let (report_start, mut starts) = unbounded_channel();
+    let work = move |leadership: Leadership| {
+        let _ = report_start.send(leadership.view());
+        sleep(1_000).map(move |()| Err(format!("a step of {leadership:?} has timed out").into()))
+    };
+    let _service = new_elector(&leader, "job").run_in_background(work).unwrap();
+    let view = starts.recv().await.unwrap();
+    let (mut step, run) = Step::new();
+    assert_unfinished(view.guard_blocking(|_| run()).now_or_never());
+    step.wait_for_start().await;
+
+    sleep(40_000).await;
+    assert!(starts.is_empty(), "the work has restarted beside its thread");
+    view.ensure(Duration::ZERO).unwrap_err();
+    drop(view);
+    step.end();
+
+    within(15_000, starts.recv()).await.unwrap();
+}

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::*;
+use crate::checks::assert_lacks;
 use crate::support::{Lines, cut, millis, slow};
 
 const DRAIN_TIMEOUT_MS: u64 = 5_000;
@@ -69,6 +70,19 @@ impl Service for LeadsInTask {
 
     async fn on_demoted(&mut self, _: Demoted) {
         std::mem::take(&mut self.jobs).join_all().await;
+    }
+}
+
+struct HangsAfterSchedule(LeadsInTask);
+
+impl Service for HangsAfterSchedule {
+    async fn on_elected(&mut self, leadership: Leadership) -> WorkResult {
+        self.0.on_elected(leadership).await
+    }
+
+    async fn on_demoted(&mut self, demoted: Demoted) {
+        self.0.on_demoted(demoted).await;
+        pending::<()>().await;
     }
 }
 
@@ -144,6 +158,7 @@ async fn alert_about_a_run_that_a_deploy_cuts_arrives_before_the_exit() {
 async fn alert_about_a_run_that_outlasts_the_drain_arrives_before_the_exit() {
     for main in Main::ALL.into_iter().filter(|main| *main != Main::ShutdownAfterCampaign) {
         let _case = case!(main);
+        let (lines, _guard) = Lines::record();
         let locks = scheduler().await;
         let elector = new_elector(&locks);
         let inbox = Inbox::default();
@@ -154,6 +169,7 @@ async fn alert_about_a_run_that_outlasts_the_drain_arrives_before_the_exit() {
         within(60_000, main.run(&elector, builder.build().unwrap())).await;
 
         assert_eq!(inbox.ids(), [RUN_ID]);
+        assert_lacks(lines.text(), "a callback failed");
     }
 }
 
@@ -174,6 +190,20 @@ async fn next_leader_alerts_about_a_run_that_outlasts_the_lease() {
     sleep(30_000).await;
 
     assert_eq!(inbox.ids(), [RUN_ID]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_demoted_that_hangs_after_its_schedule_is_logged_as_an_error() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let elector = new_elector(&locks);
+    let schedule = Schedule::builder(&elector).job(bill(), quick).build().unwrap();
+    let service = elector.start(HangsAfterSchedule(LeadsInTask { schedule, jobs: JoinSet::new() })).unwrap();
+    sleep(2_000).await;
+
+    shut_down(service).await.unwrap();
+
+    assert_contains(lines.text(), "a callback failed");
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,6 +29,7 @@ mod stepping_in;
 mod stop_checks;
 mod stopped_runs;
 mod terms;
+mod threads;
 
 use std::future::{Ready, ready};
 use std::sync::{Arc, Mutex};

@@ -68,8 +68,9 @@ impl World {
 
         for driver in &mut leader.drivers {
             let awaited = driver.awaited.iter().filter(|(name, _)| busy_jobs.contains(name));
-            let wait_until = awaited.map(|(_, until)| *until).max();
-            driver.job.wait_for_removed_jobs(wait_until, self.clock());
+            let removed_jobs_wait = awaited.map(|(_, until)| *until).filter(|until| *until > self.clock()).max();
+            let wait_until = removed_jobs_wait.or(self.awaited_thread(driver).map(|thread| thread.wait_until));
+            driver.job.wait_for_earlier_work(wait_until, self.clock());
             self.drive(driver, &leader.control);
 
             let has_loaded = driver.former_names.is_empty() && driver.failure_tracker.last_record().is_some();
@@ -77,6 +78,10 @@ impl World {
                 leader.loaded_jobs.insert(driver.name.clone());
             }
         }
+    }
+
+    fn awaited_thread(&self, driver: &Driver) -> Option<LeftThread> {
+        driver.left_thread.filter(|thread| thread.ends_at > self.now && thread.wait_until > self.clock())
     }
 
     /// Drops the drivers of retired jobs, and reports their unfinished runs once the control record no longer lists
@@ -208,17 +213,17 @@ impl World {
         }
 
         let fencing_token = leader.fencing_token;
-        let (id, mut job, failure_tracker) =
+        let (id, mut job, failure_tracker, left_thread) =
             match leader.drivers.iter().position(|driver| former_names.contains(&driver.name)) {
                 Some(index) => {
                     let former = leader.drivers.remove(index);
-                    (former.id, former.job, former.failure_tracker)
+                    (former.id, former.job, former.failure_tracker, former.left_thread)
                 }
                 None => {
                     let planner =
                         Planner { timetable: line.timetable.clone(), policy: line.policy, token: fencing_token };
                     let job = JobTerm::new(planner).added_at(self.clock());
-                    (self.next_id(), job, FailureTracker::new(fencing_token))
+                    (self.next_id(), job, FailureTracker::new(fencing_token), None)
                 }
             };
         job.set_definition(line.timetable.clone(), line.policy, None);
@@ -236,6 +241,7 @@ impl World {
             failure_tracker,
             version: 0,
             awaited,
+            left_thread,
             former_names: former_names.iter().map(|old| (old.clone(), self.control.rename_source(old))).collect(),
             blocked_until: 0,
             has_retired: false,
@@ -336,7 +342,13 @@ impl World {
 
         for work in ended {
             let driver = leader.drivers.iter_mut().find(|driver| driver.id == work.driver);
-            let job = &mut driver.expect("a job waits for its work").job;
+            let Driver { job, left_thread, .. } = driver.expect("a job waits for its work");
+
+            let has_failed = matches!(work.kind, WorkKind::Command(RunEnd::Failed(_)));
+            if has_failed && self.one_in(3) {
+                let ends_at = self.now + self.rng.i64(1..200);
+                *left_thread = Some(LeftThread { ends_at, wait_until: self.clock() + OVERTIME });
+            }
 
             // Background work is also stopped if it exceeds its timeout, which one in five does.
             let is_stopped = work.until > self.now || (!work.is_command() && self.one_in(5));
@@ -475,6 +487,8 @@ impl World {
 
     fn start_command(&mut self, driver: &Driver, run: &OpenRun) {
         self.oracle.on_start(&driver.line, run, &self.work, self.now);
+        let thread = self.awaited_thread(driver);
+        self.oracle.check(thread.is_none(), || format!("S4: {run:?} starts beside {thread:?}"));
 
         let end = match self.rng.u8(..8) {
             0 => RunEnd::Failed("exit code 1".to_owned()),

@@ -206,6 +206,12 @@ impl World {
             return;
         }
 
+        // The oracle learns of the wait for a repetition only when that begins, which it now never does.
+        let now = self.unix_now();
+        for run in self.records[job].state.iter().flat_map(|state| &state.open) {
+            self.oracle.job(job).on_retry_wait(run.occurrence, now);
+        }
+
         self.trace(|| format!("the record of job {job} is deleted"));
         self.records[job] = StoredJob::default();
         self.truth.forget_attempts(job);
