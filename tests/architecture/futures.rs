@@ -63,7 +63,8 @@ fn public_futures_are_send() {
         ServiceHandle: join(any()), shutdown(any());
         Shard: checkpoint(any()), guard(any(), async {}), guard_blocking(any(), drop);
         ShardAdmin: map(any()), status(any()), checkpoint(any(), ""), add(any(), [""]), remove(any(), [""]),
-            pause(any(), [""]), resume(any(), [""]), drain(any(), ""), undrain(any(), ""), repair(any()),
+            pause(any(), [""]), try_pause(any(), [""]), resume(any(), [""]),
+            drain(any(), ""), undrain(any(), ""), repair(any()),
             checkpoint_saved_at(any(), ""), last_failure(any(), ""),
             set_checkpoint(any(), "", ""), delete_checkpoint(any(), ""),
             set_count(any(), 1), with_old_checkpoints(any(), [""]);

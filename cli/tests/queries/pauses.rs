@@ -88,13 +88,34 @@ fn one_of_two_racers_gets_the_pause_although_responses_are_lost() {
 }
 
 #[test]
-fn pause_of_a_shard_or_of_one_process_can_be_repeated() {
+fn second_pause_of_a_shard_names_it_and_stops_the_others() {
     let table = Place::with_table();
     let _member = start_two_shards(&table);
+    table.run("shards e pause 0").ok();
+
+    let second_pause = table.run("shards e pause 0 1").ends_with(exit::ALREADY_PAUSED).stdout;
+
+    assert_contains(second_pause, "shard 0 was already paused");
+    table.run("shards e set-checkpoint 1 17").ok();
+    table.run("shards e resume 1").ok();
+    table.run("shards e pause 1").ok();
+}
+
+#[test]
+fn one_of_two_racers_gets_the_pause_of_a_shard() {
+    let remote = Remote::start();
+    shut_down(start_two_shards(&remote.place));
+
+    assert_eq!(run_with_lost_responses(&remote, "shards e pause 0", 1), [0]);
+    assert_eq!(run_with_lost_responses(&remote, "shards e pause 1", 2), [0, exit::ALREADY_PAUSED]);
+}
+
+#[test]
+fn pause_of_one_process_can_be_repeated() {
+    let table = Place::with_table();
     let replica = table.serve("web-1", &["--name", "other"]);
 
     for _ in 0..2 {
-        table.run("shards e pause 0").ok();
         assert_eq!(replica.server.post("/v1/pause").status, 202);
     }
 }

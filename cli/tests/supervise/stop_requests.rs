@@ -104,8 +104,8 @@ fn wait_can_be_bounded_and_the_request_stays_in_force() {
         let mut unbounded = place.logged(place.command(request));
         place.wait_for_line("output", "waiting: the work of");
         place.write("finish", "");
-        let is_second_pause_of_election = request.starts_with("pause");
-        assert_eq!(unbounded.code(), if is_second_pause_of_election { exit::ALREADY_PAUSED } else { 0 });
+        let is_second_pause = request.contains("pause");
+        assert_eq!(unbounded.code(), if is_second_pause { exit::ALREADY_PAUSED } else { 0 });
     });
 }
 

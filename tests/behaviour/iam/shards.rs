@@ -53,6 +53,7 @@ pub(super) async fn operates_shards() -> Faults {
 
     operator.add(["us"]).await.unwrap();
     operator.pause(["eu"]).await.unwrap();
+    assert_eq!(operator.try_pause(["eu"]).await.unwrap(), ["eu"]);
     operator.set_checkpoint("apac", "3").await.unwrap();
     assert!(operator.checkpoint_saved_at("apac").await.unwrap().is_some());
     assert_eq!(operator.last_failure("apac").await.unwrap(), None);

@@ -157,7 +157,7 @@ async fn shards_go_on_from_their_checkpoints() {
                 Ok(())
             }
         };
-        tokio::spawn(async move { member.run(work).await });
+        let running_member = tokio::spawn(async move { member.run(work).await });
 
         assert!(drop_after(9_900, starts.recv()).await.is_none(), "{group}: the stored slots still have their leases");
         let mut started = Vec::new();
@@ -173,6 +173,9 @@ async fn shards_go_on_from_their_checkpoints() {
         assert!(drop_after(60_000, starts.recv()).await.is_none(), "{group}: a paused or removed shard has started");
         let status = admin.status().await.unwrap();
         assert!(status.members.len() == 1 && status.map.shard("stuck/removed").is_none(), "{status:?}");
+
+        // Otherwise this member would send its requests throughout all later cases.
+        running_member.abort();
     }
 }
 

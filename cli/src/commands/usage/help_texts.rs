@@ -152,6 +152,8 @@ pub(crate) fn exit_codes(path: &str) -> Vec<HelpEntry> {
             codes.push(("2", "Unknown: a wrong argument, a DynamoDB error, or a timeout"));
             if matches!(path, "pause" | "jobs pause") {
                 codes.push(("3", "It was already paused, and that pause stays"));
+            } else if path == "shards pause" {
+                codes.push(("3", "One of the shards was already paused"));
             }
             codes
         }

@@ -48,10 +48,11 @@ impl GroupChange {
     }
 
     pub(crate) async fn store(self, admin: &ShardAdmin, group: &str) -> Result<GroupRequest, Error> {
+        let mut already_paused = Vec::new();
         match &self {
             Self::Add(shards) => admin.add(shards.clone()).await?,
             Self::Remove(shards) => admin.remove(shards.clone()).await?,
-            Self::Pause(shards) => admin.pause(shards.clone()).await?,
+            Self::Pause(shards) => already_paused = admin.try_pause(shards.clone()).await?,
             Self::Resume(shards) => admin.resume(shards.clone()).await?,
             Self::SetCheckpoint { shard, value } => admin.set_checkpoint(shard, value.clone()).await?,
             Self::DeleteCheckpoint { shard } => admin.delete_checkpoint(shard).await?,
@@ -60,7 +61,7 @@ impl GroupChange {
             Self::Undrain { member } => admin.undrain(member).await?,
             Self::Repair => _ = admin.repair().await?,
         }
-        Ok(GroupRequest { admin: admin.clone(), group: group.to_owned(), change: self })
+        Ok(GroupRequest { admin: admin.clone(), group: group.to_owned(), change: self, already_paused })
     }
 }
 
@@ -90,6 +91,8 @@ pub(crate) struct GroupRequest {
     admin: ShardAdmin,
     group: String,
     change: GroupChange,
+    /// The shards of a pause that an earlier request has paused.
+    already_paused: Vec<String>,
 }
 
 impl GroupRequest {
@@ -103,7 +106,8 @@ impl GroupRequest {
             GroupChange::Pause(shards) => {
                 let paused = |group: &GroupStatus| marked_shards(group, shards, ShardState::Paused);
                 let outcome = self.until_stopped(wait, "paused", paused).await?;
-                self.check_election(&locks, outcome).await
+                let outcome = self.check_election(&locks, outcome).await?;
+                Ok(self.check_earlier_pause(outcome))
             }
             GroupChange::Drain { member } => {
                 self.until_stopped(wait, "drained", |group| shards_of_drained(group, member)).await
@@ -116,6 +120,23 @@ impl GroupRequest {
             GroupChange::Undrain { .. } => Ok(RequestOutcome::done("the member takes shards again")),
             GroupChange::Repair => Ok(RequestOutcome::done("repaired")),
         }
+    }
+
+    /// Keeps a script from resuming shards that it has not paused.
+    fn check_earlier_pause(&self, outcome: RequestOutcome) -> RequestOutcome {
+        if outcome.status != OutcomeKind::Done {
+            return outcome;
+        }
+
+        let shards = match self.already_paused.as_slice() {
+            [] => return outcome,
+            [shard] => format!("shard {} was", shell_quote(shard)),
+            several => {
+                let names: Vec<_> = several.iter().map(|shard| shell_quote(shard)).collect();
+                format!("the shards {} were", names.join(" "))
+            }
+        };
+        RequestOutcome::new(OutcomeKind::AlreadyPaused, format!("{}, but {shards} already paused", outcome.message))
     }
 
     /// Turns a successful stop into a refusal if the leader of an election does work under the same name.
