@@ -3,6 +3,7 @@
 mod aws;
 mod credentials;
 mod credentials_http;
+pub(crate) mod last_response;
 mod profile;
 mod renewal;
 pub(crate) mod scan_meter;
@@ -184,7 +185,7 @@ impl StoreOptions {
             Backend::Embedded(engine) => LockClient::embedded(engine, &self.table),
             Backend::Aws(aws) => {
                 let config = aws.client.config().to_builder().interceptor(scan_meter::ScanCapacityMeter);
-                let client = Client::from_conf(config.build());
+                let client = Client::from_conf(config.interceptor(last_response::ResponseRecorder).build());
                 LockClient::builder(&client, &self.table).root_certificates(Arc::clone(&aws.trust.pem))
             }
         };

@@ -62,7 +62,7 @@ pub(crate) use headline::headline;
 pub(crate) use lease::{RemainingLease, Renewal};
 pub(crate) use mark::Mark;
 use read_cache::{MAX_TERMS_AGE, READ_TIMEOUT};
-pub(crate) use read_progress::{ReadFailure, read_once};
+pub(crate) use read_progress::{Patience, ReadFailure, read_once};
 pub(crate) use requests::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest, default_operator_name};
 use requests::{RequestSubject, RequestTracker};
 pub(crate) use snapshot::ElectionSnapshot;
@@ -202,7 +202,7 @@ impl View {
                 _ = task.await;
                 drop(read_lock.lock().await);
             };
-            election.cache.record_progress().wait_for_page(until_read).await;
+            election.cache.record_progress().wait_for_page(Patience::ONE_REQUEST, until_read).await;
             return;
         }
 
@@ -265,7 +265,7 @@ impl View {
 
     /// Reads an election's record, without the cache.
     pub(crate) async fn read_record(&self, name: &str) -> Result<Option<LockRecord>, ReadFailure> {
-        read_once(self.locks.get(self.key(name))).await
+        read_once(Patience::ONE_REQUEST, self.locks.get(self.key(name))).await
     }
 
     /// Starts an operator's request in the background. The election need not be one that this view tracks.

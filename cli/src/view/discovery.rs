@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::read_progress::{MAX_READ_TIME, ReadProgress};
+use super::read_progress::{Patience, ReadProgress};
 use super::scan::{MAX_EXTRA_RECORDS, Scanner};
 use crate::output::format_duration;
 
@@ -105,9 +105,9 @@ impl Discovery {
     }
 
     /// After how long the next scan is overdue. The scan of a large table may take any time.
-    pub(super) fn scan_patience(&self) -> Duration {
+    pub(super) fn scan_patience(&self) -> Patience {
         let is_small = self.plan.borrow().is_some_and(|plan| plan.due_if_watched.is_some());
-        if is_small { MAX_READ_TIME } else { Duration::MAX }
+        if is_small { Patience::ONE_REQUEST } else { Patience::UNLIMITED }
     }
 
     /// A sentence that says how often the table is scanned, and what that costs. `None` if no scan has succeeded.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::liveness::{Liveness, RecordRead, WatchPolicy};
 use super::mark::Mark;
 use super::problem::Problem;
-use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress};
+use super::read_progress::{Patience, ReadFailure, ReadProgress};
 pub(crate) use group::{Group, Member, Shard};
 
 /// How long the cached state of a group is used. Each refresh reads the map and the records of all members.
@@ -161,7 +161,7 @@ impl TrackedGroups {
             drop(group.slot_reads.lock().await);
         };
 
-        group.progress.wait_for_page(until_read).await;
+        group.progress.wait_for_page(Patience::GROUP, until_read).await;
         let no_response = || Err(unreadable_text(&ReadFailure::no_response(Instant::now())));
         Some(group.latest_result().unwrap_or_else(no_response))
     }
@@ -193,7 +193,7 @@ impl TrackedGroups {
             return;
         }
 
-        let in_flight = group.progress.begin(MAX_READ_TIME);
+        let in_flight = group.progress.begin(Patience::GROUP);
         let read = group.read(slot_reads).await.map(Arc::new).map_err(|error| ReadFailure::from(&error));
         let result = read.clone().map_err(|failure| unreadable_text(&failure));
         let before = group.latest.send_replace(Some((Instant::now(), result.clone())));

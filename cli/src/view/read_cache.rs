@@ -9,7 +9,7 @@ use dynamo_elector::{Error, Instruction, Key, LockClient, LockRecord, PastTerm};
 use tokio::time::{Instant, timeout};
 
 use super::liveness::RecordRead;
-use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress};
+use super::read_progress::{Patience, ReadFailure, ReadProgress};
 use super::record::operator_request_text;
 
 /// How long the cached history of terms is used before the table is read again.
@@ -168,7 +168,7 @@ impl<T: Clone + PartialEq> CachedRead<T> {
             return false;
         }
 
-        let in_flight = self.progress.begin(MAX_READ_TIME);
+        let in_flight = self.progress.begin(Patience::ONE_REQUEST);
         let result = match timeout(time_limit, read).await {
             Ok(result) => result.map_err(|error| ReadFailure::from(&error)),
             Err(_) => Err(ReadFailure::no_response(Instant::now())),

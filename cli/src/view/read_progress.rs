@@ -6,14 +6,65 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Error, ErrorKind};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::connect::last_response;
 use crate::output::{ErrorText, without_session_token};
 
-/// A read of a few records is overdue after this time. The read goes on, and may still succeed.
-pub(super) const MAX_READ_TIME: Duration = Duration::from_secs(3);
+/// A request is overdue after this time. It goes on, and may still succeed.
+const MAX_REQUEST_TIME: Duration = Duration::from_secs(3);
 /// How long a page waits for a read if the previous read has failed.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
+
+/// After how long a read is overdue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    /// The time that the read gets even if the table is silent.
+    pub(super) least: Duration,
+    /// The time that the read gets as long as the table serves requests.
+    most: Duration,
+}
+
+impl Patience {
+    pub(crate) const ONE_REQUEST: Self = Self::for_requests(1);
+    /// For the map of a group, then the records of its members, and then a failure or a heartbeat.
+    pub(crate) const GROUP: Self = Self::for_requests(3);
+    pub(super) const UNLIMITED: Self = Self { least: Duration::MAX, most: Duration::MAX };
+
+    /// For a read that sends `count` requests, one after the other.
+    pub(super) const fn for_requests(count: u32) -> Self {
+        Self { least: MAX_REQUEST_TIME, most: MAX_REQUEST_TIME.saturating_mul(count) }
+    }
+
+    pub(super) fn extended_by(self, time: Duration) -> Self {
+        Self { least: self.least + time, most: self.most + time }
+    }
+
+    /// When a read is overdue, unless the table responds before that. `None` if the read may take any time.
+    fn overdue_at(self, began: Instant) -> Option<Instant> {
+        let earliest = began.checked_add(self.least)?;
+        let Some(response) = last_response::time() else { return Some(earliest) };
+        Some((response + MAX_REQUEST_TIME).clamp(earliest, began.checked_add(self.most)?))
+    }
+
+    /// Returns the result of `read`, or `None` as soon as the read is overdue.
+    async fn wait_for<T>(self, read: impl Future<Output = T>) -> Option<T> {
+        let began = Instant::now();
+        let until_overdue = async {
+            loop {
+                match self.overdue_at(began) {
+                    Some(at) if at <= Instant::now() => return,
+                    Some(at) => sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            }
+        };
+        tokio::select! { biased;
+            result = read => Some(result),
+            () = until_overdue => None,
+        }
+    }
+}
 
 #[derive(Debug, Clone)]
 pub(crate) struct ReadFailure {
@@ -52,10 +103,13 @@ impl fmt::Display for ReadFailure {
 }
 
 /// Runs a read whose result is not cached, and gives up when the read is overdue.
-pub(crate) async fn read_once<T>(read: impl Future<Output = Result<T, Error>>) -> Result<T, ReadFailure> {
-    match timeout(MAX_READ_TIME, read).await {
-        Ok(result) => result.map_err(|error| ReadFailure::from(&error)),
-        Err(_) => Err(ReadFailure::no_response(Instant::now())),
+pub(crate) async fn read_once<T>(
+    patience: Patience,
+    read: impl Future<Output = Result<T, Error>>,
+) -> Result<T, ReadFailure> {
+    match patience.wait_for(read).await {
+        Some(result) => result.map_err(|error| ReadFailure::from(&error)),
+        None => Err(ReadFailure::no_response(Instant::now())),
     }
 }
 
@@ -65,30 +119,35 @@ pub(super) struct ReadProgress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the read in flight is overdue. `None` between reads, and for a read that may take any time.
-    overdue_at: Option<Instant>,
+    /// When the read in flight began, and its limit. `None` between reads.
+    in_flight: Option<(Instant, Patience)>,
     /// Why the last read that has ended has failed.
     failure: Option<ReadFailure>,
 }
 
 impl ReadProgress {
     /// Notes that a read begins, which is overdue after `patience`.
-    pub(super) fn begin(&self, patience: Duration) -> ReadInFlight<'_> {
-        self.state().overdue_at = Instant::now().checked_add(patience);
+    pub(super) fn begin(&self, patience: Patience) -> ReadInFlight<'_> {
+        self.state().in_flight = Some((Instant::now(), patience));
         ReadInFlight(self)
     }
 
     /// Why the present state is unknown. `None` if the last result may be shown.
     pub(super) fn failure(&self) -> Option<ReadFailure> {
         let state = self.state();
-        let overdue = state.overdue_at.filter(|at| *at <= Instant::now()).map(ReadFailure::no_response);
+        let overdue_at = state.in_flight.and_then(|(began, patience)| patience.overdue_at(began));
+        let overdue = overdue_at.filter(|at| *at <= Instant::now()).map(ReadFailure::no_response);
         state.failure.clone().or(overdue)
     }
 
     /// Waits for `read`, which runs in another task, until a page can show either its result or "unknown".
-    pub(super) async fn wait_for_page(&self, read: impl Future) {
-        let limit = if self.failure().is_some() { SHORT_WAIT } else { MAX_READ_TIME + SHORT_WAIT / 10 };
-        drop(timeout(limit, read).await);
+    pub(super) async fn wait_for_page(&self, patience: Patience, read: impl Future) {
+        if self.failure().is_some() {
+            drop(timeout(SHORT_WAIT, read).await);
+        } else {
+            // The read begins a moment after this wait, and must be overdue first.
+            drop(patience.extended_by(SHORT_WAIT / 10).wait_for(read).await);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -102,12 +161,12 @@ pub(super) struct ReadInFlight<'a>(&'a ReadProgress);
 impl ReadInFlight<'_> {
     /// Call this after storing the result, so that nobody takes the previous result for the present state.
     pub(super) fn end(self, failure: Option<ReadFailure>) {
-        *self.0.state() = State { overdue_at: None, failure };
+        *self.0.state() = State { in_flight: None, failure };
     }
 }
 
 impl Drop for ReadInFlight<'_> {
     fn drop(&mut self) {
-        self.0.state().overdue_at = None;
+        self.0.state().in_flight = None;
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
 use super::liveness::Liveness;
-use super::read_progress::{MAX_READ_TIME, ReadFailure, ReadProgress, read_once};
+use super::read_progress::{Patience, ReadFailure, ReadProgress, read_once};
 use super::requests::ScheduleTarget;
 use super::requests::job::{JobAction, JobRequest, SeenJob};
 use super::snapshot::ElectionSnapshot;
@@ -26,6 +26,12 @@ const MAX_SUMMARY_AGE: Duration = Duration::from_secs(30);
 const MAX_NAMED_JOBS: usize = 3;
 /// The time after which a read of the jobs is overdue grows by this much per job.
 const READ_TIME_PER_JOB: Duration = Duration::from_millis(10);
+/// How many jobs the library reads at the same time.
+const JOBS_PER_ROUND: usize = 16;
+/// A read of the jobs gets the time for at least this many rounds.
+const MIN_ROUNDS: u32 = 4;
+/// How long a page waits for the jobs if it has no recent read to show.
+const FIRST_LOOK: Patience = Patience::for_requests(3);
 
 #[derive(Debug)]
 pub(crate) struct TrackedSchedules {
@@ -124,14 +130,16 @@ impl TrackedSchedule {
     /// Reads the jobs if the cache is old. If the read takes long, returns the cached jobs.
     pub(crate) async fn fresh_jobs(self: &Arc<Self>) -> JobsSnapshot {
         self.start_read_if_due();
+        let patience = if self.latest().is_read() { Patience::ONE_REQUEST } else { FIRST_LOOK };
         // The mutex becomes free when the read has ended.
-        self.progress.wait_for_page(self.next_read.lock()).await;
+        self.progress.wait_for_page(patience, self.next_read.lock()).await;
         self.latest()
     }
 
     /// Reads one job, without the cache.
     pub(crate) async fn read_job(&self, job: &str) -> Result<Option<JobStatus>, ReadFailure> {
-        read_once(self.target.admin.job(job)).await
+        // The list of the jobs comes first, and then the record of this job.
+        read_once(Patience::for_requests(2), self.target.admin.job(job)).await
     }
 
     pub(super) fn start_read_if_due(self: &Arc<Self>) {
@@ -143,7 +151,7 @@ impl TrackedSchedule {
 
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            let in_flight = this.progress.begin(this.latest().max_read_time());
+            let in_flight = this.progress.begin(this.latest().patience());
             match this.target.admin.jobs().await {
                 Ok(jobs) => {
                     this.latest.send_replace(JobsSnapshot { jobs: jobs.into(), read_at: Some(now), error: None });
@@ -183,7 +191,7 @@ impl TrackedSchedule {
 impl JobsSnapshot {
     /// Whether there is a recent read. There is none after a time in which nobody has looked at the jobs.
     pub(crate) fn is_read(&self) -> bool {
-        let max_age = MAX_SUMMARY_AGE.max(self.read_delay()) + 2 * self.max_read_time();
+        let max_age = MAX_SUMMARY_AGE.max(self.read_delay()) + 2 * self.patience().least;
         self.read_at.is_some_and(|at| at.elapsed() < max_age)
     }
 
@@ -191,8 +199,10 @@ impl JobsSnapshot {
         READ_DELAY_PER_JOB.mul_f64(self.jobs.len() as f64).max(MIN_READ_DELAY)
     }
 
-    fn max_read_time(&self) -> Duration {
-        MAX_READ_TIME + READ_TIME_PER_JOB.mul_f64(self.jobs.len() as f64)
+    fn patience(&self) -> Patience {
+        // The list of the jobs comes first. Before the first read, their number is unknown.
+        let rounds = u32::try_from(self.jobs.len().div_ceil(JOBS_PER_ROUND)).unwrap_or(u32::MAX).max(MIN_ROUNDS);
+        Patience::for_requests(rounds.saturating_add(1)).extended_by(READ_TIME_PER_JOB.mul_f64(self.jobs.len() as f64))
     }
 
     /// The jobs, sorted by urgency and then by name.

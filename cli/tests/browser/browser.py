@@ -11,6 +11,9 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+# Chromium's engine without toolbars, which take most of the processor time. Debian's start script would leave it running.
+HEADLESS_SHELL = "/usr/lib/chromium/chromium-headless-shell"
+
 
 def free_port() -> int:
     with socket.socket() as listener:
@@ -35,7 +38,7 @@ def wait_for(what: str, condition, seconds: int = 30):
     while not (result := condition()):
         if time.monotonic() > deadline:
             sys.exit(f"{what}: not in {seconds} s")
-        time.sleep(0.05)
+        time.sleep(0.1)
     return result
 
 
@@ -43,16 +46,20 @@ class Browser:
     """Pages in Chromium. `place` is a folder for its profile."""
 
     session = ""
+    present_tab = ""
 
-    def __init__(self, place: Path) -> None:
+    def __init__(self, place: Path, logs_requests: bool = False) -> None:
         self.port = free_port()
-        self.driver = subprocess.Popen(["chromedriver", f"--port={self.port}"], stdout=subprocess.DEVNULL)
+        words, environment = ["chromedriver", f"--port={self.port}"], {**os.environ, "TMPDIR": str(place)}
+        self.driver = subprocess.Popen(words, stdout=subprocess.DEVNULL, env=environment)
         arguments = ["--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking"]
-        arguments += ["--disable-component-update", "--disable-sync", f"--user-data-dir={place / 'browser'}"]
+        arguments += ["--disable-component-update", "--disable-sync"]
+        # The bars of leases would be drawn 60 times a second, and each page would start a process.
+        arguments += ["--force-prefers-reduced-motion", "--process-per-site"]
         if os.geteuid() == 0:  # it does not start otherwise
             arguments.append("--no-sandbox")
-        options = {"binary": shutil.which("chromium"), "args": arguments}
-        logs = {"browser": "ALL", "performance": "ALL"}
+        options = {"binary": shutil.which(HEADLESS_SHELL) or shutil.which("chromium"), "args": arguments}
+        logs = {"browser": "ALL", "performance": "ALL" if logs_requests else "OFF"}
         wait_for("chromedriver", lambda: self.is_ready())
         wanted = {"goog:chromeOptions": options, "goog:loggingPrefs": logs}
         started = self.call("session", {"capabilities": {"alwaysMatch": wanted}})
@@ -71,8 +78,13 @@ class Browser:
         request(f"http://127.0.0.1:{self.port}/{self.session[:-1]}", method="DELETE")
         self.driver.kill()
 
+    def switch_to(self, tab: str) -> None:
+        if tab != self.present_tab:
+            self.call("window", {"handle": tab})
+            self.present_tab = tab
+
     def run(self, tab: str, script: str, *arguments: object) -> object:
-        self.call("window", {"handle": tab})
+        self.switch_to(tab)
         return self.call("execute/sync", {"script": script, "args": list(arguments)})
 
     def open(self, url: str, kind: str = "tab") -> str:
@@ -82,13 +94,13 @@ class Browser:
         return tab
 
     def go(self, tab: str, url: str) -> None:
-        self.call("window", {"handle": tab})
+        self.switch_to(tab)
         self.call("url", {"url": url})
 
     def close_tab(self, tab: str) -> None:
-        self.call("window", {"handle": tab})
+        self.switch_to(tab)
         others = request(f"http://127.0.0.1:{self.port}/{self.session}window", method="DELETE")["value"]
-        self.call("window", {"handle": others[0]})
+        self.switch_to(others[0])
 
     def text(self, tab: str, selector: str = "main") -> str:
         """The text of all elements that match."""

@@ -1,7 +1,9 @@
 """Runs the cases of a test that needs a browser, a fleet and a mock table: TEST.py PROGRAM MOCK_TABLE [WORD]
 
-With a word, only the cases run that have it in their names.
+With a word, only the cases run that have it in their names. With DEPTH=brief, those are left out that only repeat a
+check for one more form or outage.
 """
+import os
 import sys
 import tempfile
 import time
@@ -14,6 +16,8 @@ from browser import Browser
 from cleanup import cleanup
 from fleet import Fleet
 from mock_table import MockTable
+
+IS_DEEP = os.environ.get("DEPTH") != "brief"
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""Makes sure that a test leaves no process behind. It needs Linux."""
+"""Makes sure that a test, or a step of the gate, leaves no process behind. It needs Linux."""
 import ctypes
 import os
 import shutil
@@ -16,7 +16,17 @@ SECONDS_TO_EXIT = 10
 
 @contextmanager
 def cleanup(place: Path) -> Iterator[None]:
-    """Kills all descendants of this process, however the block ends, and then removes the folder `place`.
+    """Like `no_process_left`, and then removes the folder `place`."""
+    try:
+        with no_process_left():
+            yield
+    finally:
+        shutil.rmtree(place, ignore_errors=True)
+
+
+@contextmanager
+def no_process_left() -> Iterator[None]:
+    """Kills all descendants of this process, however the block ends.
 
     A block that succeeds must have stopped its processes itself, or the test fails.
     """
@@ -39,7 +49,6 @@ def cleanup(place: Path) -> Iterator[None]:
             for pid in children():
                 os.kill(pid, signal.SIGKILL)
                 os.waitpid(pid, 0)
-        shutil.rmtree(place, ignore_errors=True)
 
 
 def has_children() -> bool:

@@ -1,4 +1,5 @@
 """Each form acts at most once, and only on what it has shown: forms.py PROGRAM MOCK_TABLE [WORD]"""
+import itertools
 import json
 import time
 import urllib.error
@@ -8,7 +9,7 @@ from dataclasses import dataclass, field
 from urllib.parse import urlencode
 
 from browser import request, wait_for
-from cases import Cases, Setup, set_up
+from cases import IS_DEEP, Cases, Setup, set_up
 from fleet import TOKEN, ask, leads
 from mock_table import OUTAGES
 
@@ -23,6 +24,11 @@ CRON_TZ=UTC
 # A request that the server runs in the background has been sent after this many seconds.
 SETTLE = 0.7
 Step = Callable[[], object]
+# A brief run sends one form of each handler twice.
+BRIEFLY_SENT_TWICE = ["hand off", "take out", "trigger job", "count"]
+# These notice a change in the same way as another form, so a brief run leaves them out.
+SIMILAR_FORMS = ["transfer", "bring back", "pause lock", "resume lock", "pause all shards", "resume all shards",
+                 "delete checkpoint"]
 
 
 @dataclass
@@ -124,7 +130,7 @@ class Operator:
 
     def shards(self, group: str, *commands: str) -> None:
         for command in commands:
-            self.fleet.run("shards", group, *command.split())
+            self.fleet.run("shards", group, *command.split(), statuses=(0, 3))  # 3: a shard was already paused
 
     def paused_shards(self) -> list[str]:
         shards = self.read("shards", "orders", "list")["shards"]
@@ -380,8 +386,10 @@ def main() -> None:
         user = User(setup)
         forms = {form.name: form for form in [*election_forms(other), *job_forms(other), *shard_forms(other)]}
         for name, form in forms.items():
-            cases.run(f"{name}: sent twice", sent_twice, user, form)
-            cases.run(f"{name}: sent after a change", sent_after_change, user, form)
+            if IS_DEEP or name in BRIEFLY_SENT_TWICE:
+                cases.run(f"{name}: sent twice", sent_twice, user, form)
+            if IS_DEEP or name not in SIMILAR_FORMS:
+                cases.run(f"{name}: sent after a change", sent_after_change, user, form)
 
         trigger = forms["trigger job"]
         cases.run("trigger job: clicked twice", clicked_twice, user, trigger, True)
@@ -392,9 +400,10 @@ def main() -> None:
             ("expired credentials", OUTAGES["expired credentials"], "credentials"),
             ("throttling", OUTAGES["throttling"], "throttl"),
         ]
-        for form in forms["pause election"], trigger, forms["pause shard"]:
-            for trouble, behaviour, cause in troubles:
-                cases.run(f"{form.name}: {trouble}", sent_in_trouble, user, form, behaviour, cause)
+        troubled = [forms["pause election"], trigger, forms["pause shard"]]
+        pairs = itertools.product(troubled, troubles) if IS_DEEP else zip(troubled, troubles, strict=True)
+        for form, (trouble, behaviour, cause) in pairs:
+            cases.run(f"{form.name}: {trouble}", sent_in_trouble, user, form, behaviour, cause)
         cases.run("pause lock: while it is held", held_lock_is_paused, user, other)
     cases.finish()
 

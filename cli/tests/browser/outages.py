@@ -3,7 +3,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from browser import Browser, wait_for
-from cases import Cases, Setup, set_up
+from cases import IS_DEEP, Cases, Setup, set_up
 from mock_table import OUTAGES
 
 CRONTAB = """
@@ -16,6 +16,9 @@ HEALTHY = ".mark.good, [data-in], .lease, .tiles .owned, .shares"
 FALSE_CLAIMS = ["is free", "Holderfree", "has a leader", "have a leader", "Stateowned", "no such", "Nothing uses"]
 # A page must notice an outage, or its end, within this many seconds. That is well below the period of the scans.
 PROMPTLY = 25
+# A brief run has each outage once. The remaining one is that in which `ui` starts.
+BRIEF_FOR_OPEN_PAGES = ["throttling", "expired credentials"]
+BRIEF_FOR_OPENED_PAGES = ["no response"]
 
 
 @dataclass
@@ -139,8 +142,10 @@ def main() -> None:
 
         ui = setup.table.ui()
         for name, behaviour in OUTAGES.items():
-            cases.run(f"open pages: {name}", open_during_outage, setup, ui, behaviour)
-            cases.run(f"pages that are opened: {name}", opened_in_outage, setup, lambda: ui, behaviour)
+            if IS_DEEP or name in BRIEF_FOR_OPEN_PAGES:
+                cases.run(f"open pages: {name}", open_during_outage, setup, ui, behaviour)
+            if IS_DEEP or name in BRIEF_FOR_OPENED_PAGES:
+                cases.run(f"pages that are opened: {name}", opened_in_outage, setup, lambda: ui, behaviour)
         failing = OUTAGES["status 500"]
         cases.run("`ui` starts in an outage", opened_in_outage, setup, lambda: setup.table.ui("late-ui"), failing)
         cases.run("a role that may not write", read_by_a_viewer, setup, ui)

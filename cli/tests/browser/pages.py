@@ -235,6 +235,7 @@ def check_proxy(browser: Browser, server: str) -> None:
     for tab in live, polled:
         wait_for("an old page", lambda: browser.run(tab, state) == ["old", "No connection. Out of date."])
         assert browser.run(tab, "return getComputedStyle(document.querySelector('main')).filter") == "grayscale(1)"
+        browser.close_tab(tab)
 
 
 def check_bad_gateway(browser: Browser, tab: str) -> None:
@@ -281,6 +282,7 @@ def check_long_token(browser: Browser, fleet: Fleet) -> None:
             assert set(lines) == {1}, f"{path} at {width}: {lines}"
             page_width = browser.run(tab, "return document.documentElement.scrollWidth")
             assert page_width <= width, f"{path} at {width}: {page_width}"
+        browser.close_tab(tab)
 
 
 def check_isolation(browser: Browser, tab: str, hosts: set[str]) -> None:
@@ -309,7 +311,7 @@ def main() -> None:
         cron = fleet.cron("cron-a", "nightly", CRONTAB)
         fleet.jobs("nightly", "backfill", "export", "2020-01-01T00:00:00Z", "2024-01-01T00:00:00Z")
         ui = fleet.ui()
-        browser = Browser(place)
+        browser = Browser(place, logs_requests=True)
         pages = {
             "ui": browser.open(f"{ui}/ui/", "window"),
             "sidecar": browser.open(f"{urls[0]}/ui/", "window"),
@@ -331,11 +333,13 @@ def main() -> None:
         for title, tab in pages.items():
             print(f"{title}: {check_keyboard(browser, tab)} places reached by keyboard")
             check_looks(browser, tab)
+            browser.close_tab(tab)  # Each open page costs processor time.
         # Last, because its crash changes the links of the other pages.
         for title, tab in check_jobs(browser, fleet, ui, cron).items():
             pages[title] = tab
             check_keyboard(browser, tab)
             check_looks(browser, tab)
+            browser.close_tab(tab)
         check_proxy(browser, urls[0])
         check_long_token(browser, fleet)
         print(f"{len(pages)} pages in {time.monotonic() - start:.0f} s")

@@ -2,7 +2,9 @@
 import re
 import signal
 import threading
+import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 from browser import wait_for
 from cases import Cases, Setup, set_up
@@ -45,6 +47,36 @@ def first_look_at_a_slow_table(setup: Setup) -> None:
     assert "1 job" in page, "the overview lacks the jobs"
 
 
+def each_request_is_slow(setup: Setup, ui: str) -> None:
+    """Two requests in a row take longer than the limit for one. The table works, so nothing may be unknown."""
+    expected = {
+        "shards?name=orders": "exit code 3",
+        "shard?name=orders&shard=1": "exit code 3",
+        "operate-shards?do=pause&name=orders&shard=1": "API token",
+        "operate-shards?do=set-checkpoint&name=orders&shard=1": "API token",
+        "jobs?name=nightly": "1 job",
+        "operate-job?do=trigger&name=nightly&job=slow": "API token",
+        "operate?do=pause&name=nightly": "API token",
+        "": "Failing on web-a",
+    }
+
+    def check(path: str) -> None:
+        for _ in range(2):
+            try:
+                with urllib.request.urlopen(ui + path, timeout=20) as response:
+                    page = response.read().decode()
+            except urllib.error.HTTPError as error:
+                page = error.read().decode()
+            assert expected[path] in page and "state is unknown" not in page, f"/ui/{path}: {page.split('<main')[1]}"
+
+    setup.table.behave("delays 1600")
+    try:
+        with ThreadPoolExecutor(len(expected)) as threads:
+            list(threads.map(check, expected))
+    finally:
+        setup.table.behave("works")
+
+
 def other_shard_is_paused(setup: Setup, tab: str, ui: str) -> None:
     send(setup, tab, f"{ui}operate-shards?do=pause&name=orders&shard=0")
 
@@ -82,6 +114,7 @@ def main() -> None:
         cases.run("a shard fails: its group's page", shard_fails, setup, tab, f"{ui}shards?name=orders")
         cases.run("a shard fails: its own page", shard_fails, setup, tab, f"{ui}shard?name=orders&shard=1")
         cases.run("a shard fails: the first look at a slow table", first_look_at_a_slow_table, setup)
+        cases.run("a shard fails: each request is slow", each_request_is_slow, setup, ui)
         cases.run("another shard is paused", other_shard_is_paused, setup, tab, ui)
         cases.run("a triggered run starts", triggered_run_starts, setup, tab, ui)
         cases.run("a run is cancelled", run_is_cancelled, setup, tab, ui)

@@ -6,6 +6,7 @@
 //! | line | behaviour |
 //! | --- | --- |
 //! | `works` | no faults |
+//! | `delays MILLISECONDS` | each response is late by this time |
 //! | `hangs` | no request gets a response |
 //! | `fails STATUS CODE` | each request gets this error |
 //! | `loses-responses` | a write is applied, and then it and all further requests get the status 500 |
@@ -14,6 +15,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::server::{Faults, Request, Response, Server};
@@ -30,7 +32,7 @@ impl Behaviour {
     fn parse(line: &str) -> Self {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {
-            "works" | "hangs" => Self::Works,
+            "works" | "delays" | "hangs" => Self::Works,
             "fails" => {
                 let (status, code) = rest.split_once(' ').expect(line);
                 Self::Fails { status: status.parse().expect(line), code: code.to_owned() }
@@ -87,7 +89,12 @@ fn main() {
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
         *behaviour.lock().unwrap() = Behaviour::parse(&line);
-        server.set_faults(Faults { cut: line == "hangs", ..Faults::default() });
+        let delay = line.strip_prefix("delays ").map_or(0, |millis| millis.parse().expect(&line));
+        server.set_faults(Faults {
+            cut: line == "hangs",
+            response_delay: Duration::from_millis(delay),
+            ..Faults::default()
+        });
         println!("{}", server.calls_since(0).iter().filter(|call| is_write(&call.operation)).count());
     }
 }

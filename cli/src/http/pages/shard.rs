@@ -13,7 +13,7 @@ use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::Group;
-use crate::view::read_once;
+use crate::view::{Patience, read_once};
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
@@ -31,7 +31,8 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
 
     let checkpoint = match &reading {
         Ok(_) => {
-            let read = read_once(CheckpointFacts::read(&pages.group_admin(name)?, shard_name)).await;
+            let admin = pages.group_admin(name)?;
+            let read = read_once(Patience::ONE_REQUEST, CheckpointFacts::read(&admin, shard_name)).await;
             read.map_err(|error| format!("The checkpoint can't be read: {error}"))
         }
         Err(why) => Err(why.clone()),

@@ -15,9 +15,9 @@ use super::page_state::{ErrorPage, PageState};
 use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::{self, Group, Shard};
-use crate::view::read_once;
 use crate::view::requests::RequestSubject;
 use crate::view::requests::shards::GroupChange;
+use crate::view::{Patience, read_once};
 
 /// Says what the actions do, for a server that does not offer them.
 pub(super) const ACTIONS_TEXT: &str = "pause shards and change checkpoints";
@@ -167,11 +167,11 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
 
     // The cached group may lack a pause that was made a moment ago, which would make the form outdated from the start.
     let admin = pages.group_admin(name)?;
-    let status = read_once(admin.status()).await.map_err(|error| ErrorPage::unreadable(&error))?;
+    let status = read_once(Patience::GROUP, admin.status()).await.map_err(|error| ErrorPage::unreadable(&error))?;
     let group = Group::new(name, &status);
     let mut checkpoint = None;
     if let (ShardAction::SetCheckpoint | ShardAction::DeleteCheckpoint, Some(shard)) = (form.action, shard) {
-        let read = read_once(CheckpointFacts::read(&admin, shard)).await;
+        let read = read_once(Patience::ONE_REQUEST, CheckpointFacts::read(&admin, shard)).await;
         checkpoint = Some(read.map_err(|error| ErrorPage::unreadable(&error))?);
     }
 
