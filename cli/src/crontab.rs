@@ -19,6 +19,7 @@
 //! A job's default name is that of its executable plus eight hex digits of the command's SHA-256. A command may
 //! contain a secret, so neither the table nor the log has it. Only `--dry-run` shows the command of each name.
 
+mod comments;
 mod content;
 mod file;
 mod options;

@@ -238,7 +238,21 @@ fn job_loads_if_the_zone_makes_no_difference() {
 
 #[test]
 fn job_that_is_commented_out_below_its_options_is_refused() {
-    for comment in ["# 0 2 * * * a", "#0 2 * * MON a", "## @daily a", "# # @manually a", "#\t0 0 2 * * * * a"] {
+    for comment in [
+        "# 0 2 * * * a",
+        "#0 2 * * MON a",
+        "## @daily a",
+        "# # @manually a",
+        "#\t0 0 2 * * * * a",
+        "# DISABLED 0 2 * * * a",
+        "#TODO 0 2 * * * a",
+        "#off:@daily a",
+        "# temporarily disabled by Bob, 3 May: 0 2 * * * a",
+        "# until the audit 0 2 * * * /opt/a",
+        "# @reboot a",
+        "# 0 0 2 * * * a",
+        "# 0 2 */2 * MON a",
+    ] {
         for rest in ["@hourly b", "#: name=b\n@hourly b", ""] {
             assert_one(&load(&[], format!("#: name=a\n\n{comment}\n{rest}")).errors, 3, "##:");
         }
@@ -249,10 +263,29 @@ fn job_that_is_commented_out_below_its_options_is_refused() {
 
 #[test]
 fn remark_below_options_is_no_job() {
-    for remark in ["5 minutes after the backup has ended", "* needs the VPN", "timeout=30 was too short", ""] {
+    for remark in [
+        "5 minutes after the backup has ended",
+        "* needs the VPN",
+        "timeout=30 was too short",
+        "",
+        "TODO @alice owns this",
+        "m h dom mon dow command",
+        "* * * * * * * * * *",
+        "TODO: change to 0 3 * * *",
+    ] {
         let crontab = valid(&format!("#: name=a\n# {remark}\n@hourly x"));
 
         assert_eq!(crontab.warnings, [], "{remark}");
+        assert_eq!(crontab.entries[0].name, "a");
+    }
+}
+
+#[test]
+fn remark_that_quotes_a_schedule_gets_only_a_warning() {
+    for remark in ["was 0 2 * * * until May", "TODO: use @daily after the move", "UTC: 0 2 * * * is 11:00 in Tokyo"] {
+        let crontab = valid(&format!("#: name=a\n# {remark}\n@hourly x"));
+
+        assert_one(&crontab.warnings, 2, "if this is a job");
         assert_eq!(crontab.entries[0].name, "a");
     }
 }

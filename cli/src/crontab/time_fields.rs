@@ -62,6 +62,22 @@ pub(super) fn split(line: &str, has_user: bool) -> Result<(String, &str), String
     Ok((fields.join(" "), rest))
 }
 
+/// If `line` begins with a schedule, returns the rest. That includes the schedules of other crons that [`split`] refuses.
+pub(super) fn after_schedule(line: &str, has_user: bool) -> Option<&str> {
+    if let Ok((expression, rest)) = split(line, has_user) {
+        return (is_valid(&expression) || is_manual(&expression)).then_some(rest);
+    }
+
+    let (word, rest) = first_word(line);
+    if word.eq_ignore_ascii_case("@reboot") {
+        return Some(rest);
+    }
+
+    let fields: Vec<&str> = line.split_whitespace().take(7).take_while(|word| is_field(word)).collect();
+    let is_ambiguous_schedule = matches!(fields.len(), 5 | 6) && fields.iter().any(|field| field.contains(['*', '?']));
+    is_ambiguous_schedule.then(|| fields.iter().fold(line, |rest, _| first_word(rest).1))
+}
+
 /// Builds the error for a schedule with six fields. It suggests the seven-field forms that are valid, or both forms if
 /// neither is valid.
 fn advice_for_six(six: &str) -> String {
