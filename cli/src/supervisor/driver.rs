@@ -500,7 +500,7 @@ impl Supervisor {
     }
 
     async fn terminate_idle(&self, tree: &ProcessTree) {
-        let (idle, _) = Leftover::split_idle(&tree.leftovers().await);
+        let idle = Leftover::to_terminate_first(&tree.leftovers().await);
         for leftover in &idle {
             ProcessTree::terminate(leftover);
         }
@@ -519,7 +519,8 @@ impl Supervisor {
         execution.mark_unfinished();
         tracing::error!(
             "{} has not succeeded: it exited with 0, but its background processes were killed because they were still \
-             running after --stop-timeout: {}. In the command, `wait` for them, or stop them",
+             running after --stop-timeout: {}. In the command, `wait` for them, or stop them. `kill $!` spares the \
+             children of a wrapper such as `npm start`, so start a helper's program directly",
             self.name(),
             Leftover::describe(&working)
         );
@@ -533,6 +534,11 @@ impl Supervisor {
 
     fn log_killed_leftovers(&self, leftovers: &[Leftover]) {
         let processes = Leftover::describe(leftovers);
+        if !leftovers.is_empty() && leftovers.iter().all(Leftover::only_waits) {
+            tracing::info!("{} has ended, and its idle background processes were killed: {processes}", self.name());
+            return;
+        }
+
         // Logged as an error so that it appears with `-q`, because the exit status does not show that work may be lost.
         tracing::error!(
             "{} has ended, and its background processes were killed because they did not finish in time: {processes}. \

@@ -52,7 +52,7 @@ fn helpers_of_hooks_finish_also_during_a_shutdown() {
 fn hook_succeeds_although_its_daemon_is_killed() {
     let place = Place::new();
     let mut command = place.command("run e --restart never --stop-timeout 1h --hook-timeout 3s");
-    command.args(["--on-elected", "sleep 100 &", "--", "sh", "-c", "exit 7"]);
+    command.args(["--on-elected", "tail -f /dev/null &", "--", "sh", "-c", "exit 7"]);
 
     assert_eq!(place.logged(command).code(), 7);
     place.wait_for_line("output", "--on-elected has ended, and its background processes were killed");
@@ -61,11 +61,21 @@ fn hook_succeeds_although_its_daemon_is_killed() {
 #[test]
 fn killed_leftovers_are_named_despite_quiet() {
     let place = Place::new();
-    let mut lock = start(&place, "-q lock k --stop-timeout 1s", "sleep 100 & echo $! > pid");
+    let mut lock = start(&place, "-q lock k --stop-timeout 1s", "tail -f /dev/null & echo $! > pid; exit 3");
+
+    assert_eq!(lock.code(), 3);
+    let line = place.wait_for_line("output", "background processes were killed");
+    assert_contains(line, &format!("tail ({})", place.lines("pid")[0]));
+}
+
+#[test]
+fn leftover_that_only_waits_is_no_error() {
+    let place = Place::new();
+    let script = "sleep 100 &";
+    let mut lock = start(&place, "lock k --stop-timeout 1s", script);
 
     assert_eq!(lock.code(), 0);
-    let line = place.wait_for_line("output", "background processes were killed");
-    assert_contains(line, &format!("sleep ({})", place.lines("pid")[0]));
+    assert_contains(place.wait_for_line("output", "sleep ("), "INFO");
 }
 
 #[test]

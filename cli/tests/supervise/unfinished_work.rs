@@ -105,6 +105,24 @@ fn daemon_and_the_processes_that_wait_for_it_are_no_work() {
 
     assert_succeeds(&format!("{THROUGH_TEE}; {daemon} & {until_ready}"));
     assert_succeeds(&format!("mkfifo pipe; cat pipe & {daemon} > pipe & {until_ready}"));
+    assert_succeeds(&format!("exec > >(gzip > log.gz); {daemon} & {until_ready}"));
+    assert_succeeds(&format!("{daemon} | tee log & {until_ready}"));
+}
+
+/// The first script compresses a dump. In the second, `sort` imitates a client that waits for a server's response.
+#[test]
+fn work_that_would_end_with_a_daemon_is_no_success() {
+    let daemon = "setsid sh -c 'tail -f /dev/null & echo > ready; wait'";
+
+    for work in [format!("{daemon} | gzip > dump &"), format!("mkfifo pipe; sort pipe & {daemon} > pipe &")] {
+        let _case = case!(work);
+        let place = Place::with_table();
+        let script = format!("{work} until test -e ready; do sleep 0.01; done");
+
+        run_bash(&place, "lock k --once v1", &script).ends_with(exit::OWN_ERROR);
+
+        assert_eq!(place.run("lock k --once v1 -- echo again").stdout, "again\n");
+    }
 }
 
 /// The portable guard can't end the daemon of a persistent connection, so the proxy does not end by itself.

@@ -147,7 +147,7 @@ pub(crate) enum CommandAction {
     Kill,
     /// Send SIGTERM to the leftovers, and log that they have not finished in time.
     TerminateLeftovers,
-    /// Send SIGTERM to the leftovers that do no work for the command, and log them.
+    /// Send SIGTERM to the leftovers that do no work for the command, and log them, unless work may depend on them.
     TerminateIdle,
     /// Send SIGTERM to the leftovers. If one of them still works, log it, and call
     /// [`CommandExecution::mark_unfinished`].

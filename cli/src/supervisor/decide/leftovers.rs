@@ -2,6 +2,8 @@
 
 /// The largest number of processes that a log message lists.
 const MAX_LISTED: usize = 10;
+/// Programs through which scripts pass the log of a helper, as in `setsid server | logger &`.
+const LOG_FILTERS: [&str; 8] = ["awk", "cat", "grep", "logger", "sed", "systemd-cat", "tee", "ts"];
 
 /// A process that has outlived the command's first process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,6 +14,10 @@ pub(crate) struct Leftover {
     pub(crate) arguments: Vec<String>,
     /// Whether the process has left the command's session, as a daemon does.
     pub(crate) is_detached: bool,
+    /// Sorts processes by their start. It is the same for all if that is unknown.
+    pub(crate) start_order: (u64, i32),
+    /// Whether stdin is known to be neither a pipe nor a socket.
+    pub(crate) lacks_input: bool,
 }
 
 impl Leftover {
@@ -25,12 +31,22 @@ impl Leftover {
         lineage.all(|process| process.is_detached || process.only_waits())
     }
 
-    /// Whether this is a program that stays in the command's session, and does nothing of its own accord.
-    fn only_waits(&self) -> bool {
+    /// Whether this working process only passes data on for one of the `idle` processes, so that it loses no work if it
+    /// ends with them.
+    ///
+    /// A relay, such as the reader in `exec > >(…)` or the proxy of `ssh`, starts before the daemon that inherits its
+    /// pipe. A process that needs the daemon's result, such as the `gzip` in `setsid dump | gzip &`, starts after it.
+    fn is_relay_for(&self, idle: &[Self]) -> bool {
+        let may_have_passed_pipe = !self.lacks_input && idle.iter().any(|other| self.start_order <= other.start_order);
+        may_have_passed_pipe || LOG_FILTERS.contains(&self.name.as_str())
+    }
+
+    /// Whether this is a program that does nothing of its own accord.
+    pub(crate) fn only_waits(&self) -> bool {
         let has_argument = |end: &str| self.arguments.iter().any(|argument| argument.ends_with(end));
 
         match self.name.as_str() {
-            "sleep" => true,
+            "sleep" | "ssh-agent" | "gpg-agent" => true,
             // It relays a persistent connection through a jump host.
             "ssh" => self.arguments.iter().any(|argument| argument == "-W"),
             // These tools leave a server for their next call.
@@ -44,6 +60,18 @@ impl Leftover {
     /// Splits the leftovers of a command into the idle processes and the working processes.
     pub(crate) fn split_idle(all: &[Self]) -> (Vec<Self>, Vec<Self>) {
         all.iter().cloned().partition(|leftover| leftover.is_idle(all))
+    }
+
+    /// The idle processes that may be terminated before the others, so that their relays end.
+    ///
+    /// There are none beside other work, which might end with them and then look finished.
+    pub(crate) fn to_terminate_first(all: &[Self]) -> Vec<Self> {
+        // A child belongs to its parent's task, whenever it has started.
+        let is_topmost = |process: &&Self| all.iter().all(|other| other.pid != process.parent);
+        let topmost: Vec<Self> = all.iter().filter(is_topmost).cloned().collect();
+        let (daemons, working) = Self::split_idle(&topmost);
+
+        if working.iter().all(|process| process.is_relay_for(&daemons)) { Self::split_idle(all).0 } else { Vec::new() }
     }
 
     /// Lists processes for the log, as in "gzip (4711), tee (4712)".
@@ -67,7 +95,7 @@ mod tests {
 
     fn process(pid: i32, parent: i32, line: &str) -> Leftover {
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        Leftover { pid, parent, name: arguments[0].clone(), arguments, is_detached: false }
+        Leftover { pid, parent, name: arguments[0].clone(), arguments, start_order: (0, pid), ..Leftover::default() }
     }
 
     #[test]
@@ -91,5 +119,21 @@ mod tests {
 
         assert_eq!(Leftover::describe(&idle), "ssh-agent (2), sleep (3), ssh (4)");
         assert_eq!(working, leftovers[3..]);
+    }
+
+    #[test]
+    fn daemon_is_terminated_first_only_beside_its_relays() {
+        let daemon = Leftover { is_detached: true, ..process(5, GUARD, "server") };
+        let is_first_beside = |others: &[Leftover]| {
+            let all = [others, std::slice::from_ref(&daemon)].concat();
+            Leftover::to_terminate_first(&all).contains(&daemon)
+        };
+
+        assert!(is_first_beside(&[]));
+        assert!(is_first_beside(&[process(4, GUARD, "bash deploy.sh"), process(6, 4, "gzip")]));
+        assert!(is_first_beside(&[process(6, GUARD, "logger")]));
+        assert!(!is_first_beside(&[process(6, GUARD, "gzip"), process(7, 5, "sleep 1")]));
+        assert!(!is_first_beside(&[process(4, GUARD, "tee log"), process(6, GUARD, "gzip")]));
+        assert!(!is_first_beside(&[Leftover { lacks_input: true, ..process(4, GUARD, "ssh db restore") }]));
     }
 }

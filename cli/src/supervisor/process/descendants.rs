@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use rustix::fs::{Dir, Mode, OFlags, openat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, statat};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, WaitOptions, WaitStatus, getpid, wait, waitid, waitpid,
@@ -30,12 +30,14 @@ struct ProcessEntry {
     session: i32,
     /// Whether all threads of the process are known to have ended.
     is_zombie: bool,
+    /// When the process has started, in clock ticks since the boot, or 0 if that is not known.
+    started_at: u64,
 }
 
 impl ProcessEntry {
     /// A living process of which only the parent is known.
     fn child(pid: i32, parent: i32) -> Self {
-        Self { pid, parent, group: 0, session: 0, is_zombie: false }
+        Self { pid, parent, group: 0, session: 0, is_zombie: false, started_at: 0 }
     }
 }
 
@@ -209,7 +211,7 @@ pub(super) fn list_leftovers(guard: Option<Pid>, groups: &[Pid]) -> Vec<Leftover
     let below_guard = guard.map(|guard| descendants(&processes, guard.as_raw_nonzero().get())).unwrap_or_default();
 
     let mut leftovers = Vec::new();
-    for ProcessEntry { pid, parent, group, session, is_zombie } in processes {
+    for ProcessEntry { pid, parent, group, session, is_zombie, started_at } in processes {
         let is_of_tree = is_group(group) || below_guard.contains(&pid);
         if pid == UNKNOWN {
             leftovers.push(Leftover::default());
@@ -222,10 +224,18 @@ pub(super) fn list_leftovers(guard: Option<Pid>, groups: &[Pid]) -> Vec<Leftover
                 arguments: String::from_utf8_lossy(&read("cmdline")).split('\0').map(str::to_owned).collect(),
                 // A session that the command itself has created has the id of the command's group.
                 is_detached: Some(session) != own_session && !is_group(session),
+                // Within one tick, the ids tell the order.
+                start_order: (started_at, pid),
+                lacks_input: stdin_type(pid).is_some_and(|kind| !matches!(kind, FileType::Fifo | FileType::Socket)),
             });
         }
     }
     leftovers
+}
+
+fn stdin_type(pid: i32) -> Option<FileType> {
+    let stdin = statat(open_proc().ok()?, format!("{pid}/fd/0"), AtFlags::empty()).ok()?;
+    Some(FileType::from_raw_mode(stdin.st_mode))
 }
 
 pub(super) fn count_members(group: Pid) -> usize {
@@ -321,6 +331,7 @@ fn read_entry(pid: i32) -> Option<ProcessEntry> {
         group: group.parse().ok()?,
         session: session.parse().ok()?,
         is_zombie,
+        started_at: fields.get(19).and_then(|ticks| ticks.parse().ok()).unwrap_or_default(),
     })
 }
 

@@ -165,7 +165,7 @@ pub(super) async fn list_members(groups: &[Pid]) -> Option<Vec<crate::supervisor
                 parent: parent.parse().ok()?,
                 name: (*name).to_owned(),
                 arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
-                is_detached: false,
+                ..Default::default()
             });
         }
     }
