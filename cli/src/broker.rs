@@ -24,4 +24,5 @@ mod terms;
 pub(crate) use client_process::process_ended;
 pub(crate) use lease_task::GrantedLease;
 pub(crate) use limits::MAX_LEASES;
+pub(crate) use promise::RenewalRefusal;
 pub(crate) use state::{AcquireError, Broker, BrokerSettings, LeaseRequest, ProcessBinding};

@@ -62,7 +62,8 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
         for (const lock of locks) lock.ensure(1000);
       }
       console.log(await nest().then(() => "threads: " + threads, String));`;
-    const { holder, next } = await hold(context, script);
+    // With the default timing, a debug build needs most of a processor for the heartbeats of so many locks.
+    const { holder, next } = await hold(context, script, { DYNAMO_ELECTOR_TIMING: "economy" });
     const exited = once(holder, "exit");
 
     await delay(12_000);

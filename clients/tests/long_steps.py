@@ -165,6 +165,10 @@ def no_leader_starts_beside_a_step(client, kind, sidecar, event):
 
         wait_for_entry(fleet, "next")
         assert ledger(fleet)[:3] == ["begin", "end", "next"], ledger(fleet)
+        # asyncio cancels the work.
+        if client != "asyncio":
+            log = (fleet.replica("a") / "log").read_text()
+            assert "k is lost" not in log and "Lost" not in log, log
 
 
 # Work that must still hand off, although it does not watch `stopping`
@@ -250,6 +254,11 @@ WITHOUT_A_BLOCK = {
 
 # The exit of Python
 
+INTERRUPTED_STOP = """
+signal.signal(signal.SIGALRM, signal.default_int_handler); signal.alarm(3)
+try: leader.stop()
+except KeyboardInterrupt: pass
+"""
 #: The leader's work, what the main thread does once the work has begun, and whether the exit waits for the work.
 EXITS = {
     "sleep": (f"while term.sleep(0): say('step'); time.sleep({STEP})", "", True),
@@ -258,6 +267,7 @@ EXITS = {
     "lost beside sleep": ("say('step')\n        while not term.lost.is_set(): time.sleep(1); term.sleep(1)", "", True),
     "ensure beside sleep": ("say('step')\n        while True: term.ensure(); time.sleep(1); term.sleep(0)", "", True),
     "stop with a timeout": ("while term.sleep(0): say('step'); time.sleep(3600)", "leader.stop(10)", False),
+    "Ctrl-C during stop": ("while term.sleep(0): say('step'); time.sleep(3600)", INTERRUPTED_STOP, False),
     "no check": ("while True: say('step'); time.sleep(3600)", "", False),
     "only ensure": ("while True: term.ensure(); say('step'); time.sleep(3600)", "", False),
 }
@@ -309,14 +319,17 @@ def uncaught_exception_is_a_failure(sidecar):
     assert end_reason_without_a_release(sidecar, "raise KeyError") == "work_failed"
 
 
-#: Followers that block until the file `stop` exists, so that they stop without having read their grant.
-BLOCKED_FOLLOWERS = {
-    "gevent": f"""{GEVENT}{PRELUDE}
+BLOCKED_GREENLET = f"""{GEVENT}{PRELUDE}
+import gevent, sys
 leader = Elector().lead('k', lambda term: term.stopping.wait())
 time.sleep(10); say('blocked')
 while not os.path.exists('stop'): hang(1)
-leader.stop()
-""",
+"""
+#: Followers that block until the file `stop` exists, so that they stop without having read their grant.
+BLOCKED_FOLLOWERS = {
+    "gevent": BLOCKED_GREENLET + "leader.stop()",
+    # After Ctrl-C, a worker of gunicorn also gets SIGQUIT from its master. Each signal spawns such a greenlet.
+    "gevent, interrupted": BLOCKED_GREENLET + "gevent.spawn(sys.exit); leader.stop(25)",
     "asyncio": f"""{PRELUDE}
 async def main():
     leader = AsyncElector().lead('k', lambda term: term.stopping.wait())

@@ -12,13 +12,13 @@ const token = (lease) => lease.fencingToken;
 test("lock is renewed, and released also after an error", async () => {
   const name = "customer/a b&wait=1+é#";
   const work = async (lock) => {
-    assert.equal(await lock.sleep(2500), true);
+    assert.equal(await lock.sleep(4500), true);
     assert.equal(lock.name, name);
-    assert.throws(() => lock.ensure(1000), Lost);
+    assert.throws(() => lock.ensure(3000), Lost);
     await assert.rejects(elector.withLock(name, { waitMs: 200 }, token), (error) => error instanceof Busy && !!error.holder);
     throw new RangeError("broken");
   };
-  await assert.rejects(elector.withLock(name, { ttlMs: 1000 }, work), RangeError);
+  await assert.rejects(elector.withLock(name, { ttlMs: 3000 }, work), RangeError);
   assert.equal(await elector.withLock(name, {}, token), 2);
   assert.equal(await elector.withLock("export", { slots: 1 }, (lock) => lock.slot), 0);
 });

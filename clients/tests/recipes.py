@@ -25,6 +25,9 @@ SERVICES = {
     "server.mjs": "node server.mjs",
     "scheduler.py": "python scheduler.py",
 }
+IS_DEEP = os.environ.get("DEPTH") != "brief"
+#: Up to three faults of a second day each last for a whole ttl.
+SHORTER_TTL = {"ttl=30": "ttl=10", "ttlMs: 30_000": "ttlMs: 10_000"}
 
 
 def new_fleet(installed):
@@ -57,12 +60,14 @@ class Application:
         self.ports[replica] = port = str(free_port())
         # The loop is ten times as quick, so that the times below are those of the election.
         changes = {"8000": port, "sleep(1)": "sleep(0.1)", "sleep(1000)": "sleep(100)", "seconds=1": "seconds=0.1"}
+        changes |= {} if IS_DEEP else SHORTER_TTL
         changes |= {"Elector()": 'Elector("unix:elector.sock")'} if self.is_shared else {}
         source, line = SOURCES[self.file], line_with(SERVICES[self.file]).replace("8000", port)
+        hooks = SOURCES["hooks.py"]
         for old, new in changes.items():
-            source = source.replace(old, new)
+            source, hooks = source.replace(old, new), hooks.replace(old, new)
         (self.fleet.replica(replica) / self.file).write_text(source)
-        (self.fleet.replica(replica) / "hooks.py").write_text(SOURCES["hooks.py"])
+        (self.fleet.replica(replica) / "hooks.py").write_text(hooks)
         self.servers[replica] = self.fleet.start(replica, "sh", "-c", f"exec {line}", output="../work")
 
     def bills(self):
@@ -148,7 +153,7 @@ def second_day(installed, file, is_shared=False):
         app.replace("Ctrl-C", lambda _, replica: os.killpg(app.servers[replica].pid, signal.SIGINT))
         app.replace("SIGTERM for the whole service", app.stop_service)
         history = fleet.run("history", "billing", "--json").stdout
-        assert is_shared or "work_failed" not in history, history
+        assert is_shared or "work_failed" not in history, f"{file}: {history}"
         app.hit_worker("a killed worker", signal.SIGKILL)
         pid, _ = app.moves("a hung worker", lambda pid, _: os.kill(pid, signal.SIGSTOP))
         if group_of(pid):  # unless its master has killed it
@@ -211,7 +216,8 @@ def unit_test(installed):
 
 
 def main(files):
-    runs = [(file, second_day, [file]) for file in SERVICES] + [("app.py", second_day, ["app.py", True])]
+    # The longest run comes first.
+    runs = [("app.py", second_day, ["app.py", True])] + [(file, second_day, [file]) for file in SERVICES]
     runs += [("handler.py", frozen_function, []), ("test_locks.py", unit_test, []), ("app.py", flask_import, [])]
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(3) as threads:
         installed = install(Path(folder))

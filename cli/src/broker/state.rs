@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
 use super::limits::{AdmissionLimits, LimitExceeded};
-use super::promise::RenewalReply;
+use super::promise::{RenewalRefusal, RenewalReply};
 use crate::view::scan::matches_name;
 
 /// Counts leases that their client did not renew (`kind` is `expired`), and requests beyond a limit (`refused`).
@@ -56,7 +56,7 @@ pub(super) struct BrokerState {
 /// A client's request, on its way to the task of its lease.
 #[derive(Debug)]
 pub(super) enum ClientMessage {
-    Renew(oneshot::Sender<Option<RenewalReply>>),
+    Renew(oneshot::Sender<Result<RenewalReply, RenewalRefusal>>),
     /// The client's process is about to exit in an orderly way. The request is answered when the sender is dropped.
     AnnounceExit(oneshot::Sender<()>),
     /// The request is answered when `waiting` is dropped.
@@ -172,11 +172,11 @@ impl Broker {
         self.state().limits.has_waiter(name)
     }
 
-    /// Renews a client's lease. Returns `None` if the lease is lost, or has never existed.
-    pub(crate) async fn renew(&self, id: Uuid) -> Option<RenewalReply> {
+    /// Renews a client's lease. A lease that has never existed counts as lost.
+    pub(crate) async fn renew(&self, id: Uuid) -> Result<RenewalReply, RenewalRefusal> {
         let (reply, renewed) = oneshot::channel();
-        self.state().leases.get(&id)?.send(ClientMessage::Renew(reply)).ok()?;
-        renewed.await.ok()?
+        self.send_to_lease(id, ClientMessage::Renew(reply));
+        renewed.await.unwrap_or(Err(RenewalRefusal::Lost))
     }
 
     /// Notes that the end of the process to which a lease is bound will be no failure.

@@ -28,6 +28,7 @@ The expected decisions are, in their order, each with its time if that matters:
     cancelled                                  asyncio has cancelled the work
     done, Busy, Lost, Unavailable, …           how the call has ended; `refused` is an error about an argument
     reported                                   a leader has logged an error, or passed it to `onError`
+    logged loss                                the log says that the lease is lost. Compared only with `notes_losses`
 """
 
 import json
@@ -51,6 +52,7 @@ def busy(after=0, may_be_dead=False):
 
 
 GONE = answer(410, error="the lease is over")
+KEPT = answer(410, error="the lease is over", is_kept=True)
 OUTAGE = answer(503, error="the table does not respond")
 WRONG_SETTING = answer(500, error="there is no such table")
 SILENCE = answer(200, after=1e6)
@@ -80,6 +82,7 @@ class Case:
     blocks: int = 1
     #: How long after each of those calls the next one begins.
     stagger: float = 0
+    notes_losses: bool = False
     #: Where a client differs on purpose: what it decides instead, or None if the case does not apply. `why` says why.
     differs: dict = field(default_factory=dict)
     why: str = ""
@@ -475,7 +478,34 @@ ENDING = [
     ),
 ]
 
+
+def long_step_at_a_handoff(name, work, expect, later_renewals=None, **options):
+    """The promise ends after 8 s. `expect` has Node's decisions between the acquisition and the leader's end."""
+    expect = f"0 acquire, {expect}, 19.5 done"
+    return Case(
+        f"long step at a handoff {name}",
+        work,
+        expect,
+        call="lead",
+        options=options,
+        renew={0: promise(1, stop=True), 7: KEPT, **(later_renewals or {})},
+        stop_at=19,
+        notes_losses=True,
+        differs={"threads": expect.replace(", reported", ""), "asyncio": None},
+        why=f"{CANCELS} Python does not report a loss that it has logged.",
+    )
+
+
+REPORTED = "logged loss, release, reported"
 LEADING = [
+    long_step_at_a_handoff("is no loss while the sidecar keeps the term", "idle 19.5", "19.5 release"),
+    long_step_at_a_handoff("is no loss if it blocks", "block 19.5", "19.5 release"),
+    long_step_at_a_handoff("is a loss if `ensure` cuts the work short", "idle 19.5, ensure 0", REPORTED),
+    long_step_at_a_handoff("is a loss once the sidecar has lost the term", "idle 19.5", f"<15 {REPORTED}", {12: GONE}),
+    long_step_at_a_handoff("is a loss if that happens at its end", "idle 19.5", REPORTED, {19.45: GONE}),
+    long_step_at_a_handoff("is a loss if the sidecar is gone", "idle 19.5", f"<15 {REPORTED}", {12: HANG_UP}),
+    long_step_at_a_handoff("is a loss if the sidecar does not say", "idle 19.5", f"<9 {REPORTED}", {7: GONE}),
+    long_step_at_a_handoff("is a loss after the watchdog's time", "idle 19.5", f"<15 {REPORTED}", watchdog=12),
     Case(
         "leader stops its work and releases",
         "sleep 60",

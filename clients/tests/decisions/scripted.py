@@ -81,6 +81,8 @@ class World(contextlib.ExitStack):
     def on_log(self, record):
         if self.case.call == "lead" and record.levelno == logging.ERROR:
             self.note(self.names[0], "reported")
+        if self.case.notes_losses and " is lost: " in record.getMessage():
+            self.note(self.names[0], "logged loss")
 
     # The clock
 

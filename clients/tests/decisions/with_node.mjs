@@ -235,7 +235,9 @@ scheduler.wait = (ms, options) => world.wait(ms, options?.signal);
 net.connect = () => new Connection();
 childProcess.spawn = spawnSidecar;
 workerThreads.Worker = BlockingThread;
-console.warn = () => {};
+console.warn = (text) => {
+  if (world.case.notes_losses && text.includes(" is lost: ")) world.note(world.names[0], "logged loss");
+};
 syncBuiltinESMExports();
 
 const decisions = [];
