@@ -34,7 +34,11 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: &StatusOp
         output.document(&json!({ "name": name, "is_lock": is_lock, "terms": terms }))?;
     } else if terms.is_empty() {
         let hint = hint_at_other_kind(&locks, name).await;
-        output.note(&hint.unwrap_or_else(|| format!("no process has led {name}")));
+        let finding = match read.record {
+            Some(_) => format!("no term of {name} is recorded"),
+            None => format!("no process has led {name}"),
+        };
+        output.note(&hint.unwrap_or(finding));
     } else if is_lock {
         print_lock_table(output, &terms)?;
     } else {

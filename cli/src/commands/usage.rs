@@ -28,6 +28,7 @@ const OPTION_TIPS: &[(&[&str], &[&str], &str)] = &[
     (&["lock", "run"], &["-c", "--command", "--shell"], "for a line of the shell, write `-- sh -c 'LINE'`"),
     (&["lock", "run"], &["--drain"], "use `--stop-timeout DURATION` for the time that the command may take to stop"),
     (&["pause", "hand-off", "resign", "transfer"], &["--timeout"], "use `--wait DURATION` to limit the wait"),
+    (&["jobs"], &["--wait"], "use `--timeout DURATION` to limit a wait, and `trigger JOB --wait` to wait for a run"),
     (&["serve"], &["--stop-timeout"], "use `--drain DURATION` for the time that your programs may take to stop"),
 ];
 
@@ -193,10 +194,19 @@ fn wrong_verb_tip(error: &Error, verb: &str) -> Option<String> {
     let program = Options::command();
     let has_option =
         |verb: &&Command| verb.get_arguments().any(|option| option.get_long() == Some(long) && !option.is_hide_set());
-    let verbs: Vec<_> = program.get_subcommands().filter(has_option).map(Command::get_name).collect();
+    let mut verbs = Vec::new();
+    for command in program.get_subcommands() {
+        let name = command.get_name();
+        if has_option(&command) {
+            verbs.push(name.to_owned());
+        } else {
+            let subcommands = command.get_subcommands().filter(has_option);
+            verbs.extend(subcommands.map(|subcommand| format!("{name} {}", subcommand.get_name())));
+        }
+    }
 
     // An option that stands after a subcommand of its verb is only misplaced. clap explains that.
-    if verbs.is_empty() || verbs.contains(&verb) {
+    if verbs.is_empty() || verbs.iter().any(|other| other == verb) {
         return None;
     }
     if verb.is_empty() {

@@ -2,6 +2,7 @@
 
 use dynamo_elector_rig::checks::{assert_contains, assert_in_range};
 use dynamo_elector_rig::cli::{Place, exit, wait_until};
+use dynamo_elector_rig::simulated::support::{number, text};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -49,6 +50,27 @@ fn history_has_present_and_past_leaders() {
 
     let list = table.run("list").stdout;
     assert_eq!(list.lines().count(), 2, "`list` must hide the record of the history: {list}");
+}
+
+/// A replica that stops as it takes over withdraws its claim, and may exit before it has recorded the term before.
+#[tokio::test]
+async fn empty_history_does_not_deny_earlier_leaders() {
+    let table = Place::with_table();
+    let withdrawn_claim = [
+        ("key", text("billing")),
+        ("ownerName", text("web-2")),
+        ("leaseDuration", text("10000")),
+        ("recordVersionNumber", text("v")),
+        ("stampedVersion", text("1:v")),
+        ("fencingToken", number(2)),
+        ("isReleased", text("1")),
+        ("endReason", text("withdrawn")),
+    ];
+    table.put(&withdrawn_claim).await;
+
+    let without_terms = table.run("history billing").ok();
+
+    assert_contains(without_terms.stderr, "no term of billing is recorded");
 }
 
 #[test]

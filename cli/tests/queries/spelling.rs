@@ -41,6 +41,14 @@ fn usual_spellings_work_as_the_clean_form() {
 }
 
 #[test]
+fn tip_for_an_option_of_another_command_names_subcommands() {
+    let table = Place::new();
+
+    assert_contains(table.run("status e --wait 1s").ends_with(exit::UNKNOWN).stderr, "jobs trigger");
+    assert_contains(table.run("jobs e pause j --reason r --wait 1s").ends_with(exit::UNKNOWN).stderr, "--timeout");
+}
+
+#[test]
 fn doubtful_values_name_their_option_and_cause() {
     let table = Place::with_table();
     assert_contains(table.run("lock a --wait 1M -- true").ok().stderr, "M means months");
