@@ -446,8 +446,16 @@ impl Node {
         self.leasing.as_deref()
     }
 
-    pub(crate) fn claiming_caller_mut(&mut self) -> Option<&mut Caller> {
-        self.leasing_mut()?.caller.as_mut()
+    pub(crate) fn claiming_caller(&self) -> Option<&Caller> {
+        self.leasing()?.caller.as_ref()
+    }
+
+    /// The caller that is claiming goes away, if there is one. That drops the seal of its claim, as in
+    /// `lease/acquire.rs`, so the campaign gets no result of the seal.
+    pub(crate) fn withdraw_claim(&mut self) {
+        let Some(Leasing { caller: Some(caller), seal, .. }) = self.leasing_mut() else { return };
+        caller.campaign.withdraw();
+        *seal = None;
     }
 
     pub(crate) fn seal_mut(&mut self) -> Option<&mut Seal> {

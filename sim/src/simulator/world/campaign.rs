@@ -54,8 +54,8 @@ impl World {
         }
 
         self.stats.counts.callers_gone += 1;
-        if let Some(caller) = node.claiming_caller_mut() {
-            caller.campaign.withdraw();
+        if node.claiming_caller().is_some() {
+            node.withdraw_claim();
         } else if !node.callers.is_empty() {
             let place = self.rng.usize(0..node.callers.len());
             let caller = node.callers.remove(place);

@@ -199,8 +199,8 @@ impl World {
         self.send(index, None, SentAt(now), Request::Write(Rc::new(write)));
 
         // A fault: the caller goes away while a claim that may create the record is in flight.
-        if caller_leaves && let Some(caller) = self.nodes[index].claiming_caller_mut() {
-            caller.campaign.withdraw();
+        if caller_leaves {
+            self.nodes[index].withdraw_claim();
         }
     }
 

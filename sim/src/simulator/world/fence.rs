@@ -236,3 +236,27 @@ impl World {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lease expires during the seal, and the caller goes away before the node's timer has fired.
+    #[test]
+    fn caller_that_leaves_as_its_seal_fails_gets_no_lock() {
+        let timing = Timing::default();
+        let scenario = Scenario { locks: true, fence: true, ..Scenario::calm(1, timing) };
+        let mut world = World::new(scenario, Rng::with_seed(0), false);
+        while world.nodes[0].seal_mut().is_none() {
+            assert!(world.step(), "no claim has reached its seal");
+        }
+        let caller = world.nodes[0].claiming_caller().unwrap().id;
+
+        world.now += nanos(timing.lease());
+        world.caller_drops(0, caller);
+
+        assert_eq!(world.broken, None);
+        assert_eq!(world.stats.counts.claims_cut_short, 1);
+        assert!(world.nodes[0].held().is_none());
+    }
+}

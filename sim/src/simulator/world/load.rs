@@ -27,8 +27,8 @@ impl World {
 
     pub(super) fn caller_drops(&mut self, index: usize, id: u64) {
         let node = &mut self.nodes[index];
-        if let Some(caller) = node.claiming_caller_mut().filter(|caller| caller.id == id) {
-            caller.campaign.withdraw();
+        if node.claiming_caller().is_some_and(|caller| caller.id == id) {
+            node.withdraw_claim();
         } else if let Some(place) = node.callers.iter().position(|caller| caller.id == id) {
             let caller = node.callers.remove(place);
             self.end_caller(index, caller);
