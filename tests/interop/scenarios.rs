@@ -1,7 +1,6 @@
 //! Scenarios that every peer must pass. `PROTOCOL.md` describes the commands that the tests send to the peer.
 
-use std::ops::RangeInclusive;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::{
@@ -9,17 +8,15 @@ use dynamo_elector::{
     Service, WorkResult,
 };
 use dynamo_elector_rig::checks::{assert_acquired, assert_busy, assert_does_not_lead, assert_in_range, assert_valid};
-use dynamo_elector_rig::clock::instant;
+use dynamo_elector_rig::clock::{instant, now};
 use futures::TryStreamExt;
 use tokio::time::{sleep, timeout};
 
 use super::peer::Peer;
-use super::world::{OUR_HEARTBEAT, OUR_LEASE, PEER_HEARTBEAT, PEER_LEASE, POLL, World};
+use super::world::{OUR_LEASE, PEER_LEASE, POLL, World};
 
 /// How much longer than expected a busy machine may make a measured time.
 const SLACK: Duration = Duration::from_millis(900);
-/// How much shorter than expected a measured time may be, because its start was noticed late.
-const LATE_START: Duration = Duration::from_millis(300);
 
 const HELLO: &[u8] = b"hello";
 const HELLO_BASE64: &str = "aGVsbG8=";
@@ -38,17 +35,25 @@ fn team(record: &LockRecord) -> Option<&str> {
     record.attributes().get("team").map(|value| value.as_s().unwrap().as_str())
 }
 
-/// Checks the time since `start`, with an allowance for a busy machine.
+/// Checks that this crate's client has waited for `wait` after the peer's last write, and has then claimed the lock
+/// within one `poll` and the slack.
 #[track_caller]
-fn assert_elapsed(what: &str, start: Instant, expected: RangeInclusive<Duration>) {
-    let allowed = expected.start().saturating_sub(LATE_START)..=*expected.end() + SLACK;
-    assert_in_range(what, start.elapsed(), allowed);
+fn assert_our_client_waited(world: &World, wait: Duration, poll: Duration) {
+    let gap = world.first_succession().gap;
+    assert_in_range("the time from the peer's last write to the claim", gap, wait..=wait + poll + SLACK);
 }
 
-/// Checks that a waiting client has got the lock within one poll interval after its release.
+/// Checks that this crate's client has sent its release soon after the timestamp `given_up_at`, and that the peer has
+/// then claimed the lock at once. The peer's reads are counted instead of its time, because a JVM on a busy machine can
+/// need more than a second for its first write.
 #[track_caller]
-fn assert_prompt_acquisition(released_at: Instant) {
-    assert_elapsed("the time from the release to the acquisition", released_at, Duration::ZERO..=POLL);
+fn assert_peer_noticed_release(world: &World, given_up_at: u64) {
+    let succession = world.first_succession();
+    let delay = Duration::from_nanos(succession.last_write_at.saturating_sub(given_up_at));
+    assert_in_range("the time until the release", delay, ..=SLACK);
+
+    // A peer may confirm the release with a second read.
+    assert_in_range("the peer's reads between the release and its claim", succession.reads, ..=2);
 }
 
 /// How long this crate's client waits before it takes over the peer's lock. The client adds a quarter to the lease,
@@ -88,10 +93,9 @@ fn peer_lock_is_acquired_after_its_release() {
         sleep(PEER_LEASE * 3 / 2).await;
         assert!(!waiting.is_finished(), "the waiting client must notice the peer's heartbeats");
 
-        let released_at = instant();
         assert_eq!(peer.ask(RELEASE), "released");
         let lock = waiting.await.unwrap().unwrap();
-        assert_prompt_acquisition(released_at);
+        assert_our_client_waited(&world, Duration::ZERO, POLL);
         assert_eq!(lock.data().as_deref(), Some(HELLO));
     });
 
@@ -116,11 +120,11 @@ fn peer_acquires_our_lock_after_release() {
     peer.send(WAIT_FOR_LOCK);
     assert_eq!(peer.line_within(OUR_LEASE * 2), None, "the peer must notice our heartbeats");
 
-    let released_at = instant();
+    let given_up_at = now();
     world.runtime.block_on(async { lock.release().await }).unwrap();
 
     assert_eq!(peer.response(), "acquired");
-    assert_prompt_acquisition(released_at);
+    assert_peer_noticed_release(&world, given_up_at);
     assert_eq!(world.record(&locks).owner(), "theirs");
 }
 
@@ -136,12 +140,9 @@ fn dead_peers_lock_is_taken_over() {
         sleep(PEER_LEASE).await;
 
         peer.kill();
-        let killed_at = instant();
         let lock = waiting.await.unwrap().unwrap();
 
-        // The wait counts from the last heartbeat, which came up to one interval before the kill.
-        let wait = takeover_wait(PEER_LEASE);
-        assert_elapsed("the time from the kill to the takeover", killed_at, wait - PEER_HEARTBEAT..=wait + POLL);
+        assert_our_client_waited(&world, takeover_wait(PEER_LEASE), POLL);
         assert_eq!(lock.data().as_deref(), Some(HELLO), "the takeover must keep the data");
         assert!(lock.attributes().contains_key("team"), "{:?}", lock.attributes());
     });
@@ -178,12 +179,7 @@ fn check_that_tries_take_over(peer_lease: Duration, try_interval: Duration) {
             sleep(try_interval).await;
         }
 
-        let wait = takeover_wait(peer_lease);
-        assert_elapsed(
-            "the time from the last heartbeat to the takeover",
-            last_heartbeat_at,
-            wait..=wait + try_interval,
-        );
+        assert_our_client_waited(&world, takeover_wait(peer_lease), try_interval);
     });
 }
 
@@ -232,14 +228,15 @@ fn peer_takes_over_our_dead_lock() {
     assert_eq!(peer.line_within(OUR_LEASE), None, "the peer must wait while the holder lives");
 
     ours.kill();
-    let killed_at = instant();
 
     assert_eq!(peer.response(), "acquired");
-    assert_elapsed(
-        "the time from the kill to the takeover",
-        killed_at,
-        OUR_LEASE - OUR_HEARTBEAT..=OUR_LEASE + POLL * 2,
-    );
+    let takeover = world.first_succession();
+    assert_in_range("the time from the last heartbeat to the takeover", takeover.gap, OUR_LEASE..);
+    // A peer may add a quarter to the lease, as this crate does, and a slow peer sends fewer reads. One further read
+    // finds the last heartbeat, and one finds the lease expired.
+    let polls = usize::try_from(takeover_wait(OUR_LEASE).as_millis() / POLL.as_millis()).unwrap();
+    assert_in_range("the peer's reads before the takeover", takeover.reads, ..=polls + 2);
+
     let record = world.record(&world.our_client(FencingTokens::LockRecord));
     assert_eq!(record.owner(), "theirs");
     assert_eq!(record.data(), Some(HELLO), "the takeover must keep the data");
@@ -260,10 +257,9 @@ fn record_deleted_by_peer_is_free_immediately() {
         sleep(PEER_LEASE / 2).await;
 
         assert_eq!(peer.ask("release job delete"), "released");
-        let released_at = instant();
 
         assert_valid(&waiting.await.unwrap().unwrap());
-        assert_prompt_acquisition(released_at);
+        assert_our_client_waited(&world, Duration::ZERO, POLL);
     });
 }
 
@@ -314,10 +310,10 @@ fn announced_handoff_does_not_affect_peer() {
     let notice = requested_at.elapsed();
     assert!(notice > POLL, "the announcement lasted {notice:?}, so the peer may not have read it");
 
-    let released_at = instant();
+    let given_up_at = now();
     assert_eq!(peer.response(), "acquired");
-    assert_prompt_acquisition(released_at);
     world.runtime.block_on(handoff).unwrap();
+    assert_peer_noticed_release(&world, given_up_at);
 
     for _ in 0..3 {
         let record = world.record(&locks);

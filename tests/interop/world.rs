@@ -5,7 +5,7 @@ use std::time::Duration;
 use dynamo_elector::{FencingTokens, LeaseFormat, LockClient, LockRecord, TableOptions};
 use dynamo_elector_rig::peer::Settings;
 use dynamo_elector_rig::sdk;
-use dynamo_elector_rig::server::Server;
+use dynamo_elector_rig::server::{Distance, Server};
 use tokio::runtime::Runtime;
 
 use super::ours;
@@ -14,12 +14,25 @@ use super::peer::{Kind, Peer};
 pub(crate) const PEER_LEASE: Duration = Duration::from_secs(2);
 pub(crate) const PEER_HEARTBEAT: Duration = Duration::from_millis(500);
 pub(crate) const OUR_LEASE: Duration = Duration::from_secs(3);
-pub(crate) const OUR_HEARTBEAT: Duration = Duration::from_millis(750);
+const OUR_HEARTBEAT: Duration = Duration::from_millis(750);
 /// The interval between two reads of a waiting client.
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 
+/// How the lock has passed from one client to another, according to the server's log.
+pub(crate) struct Succession {
+    /// When the former holder's last write has arrived, as a timestamp of [`dynamo_elector_rig::clock::now`].
+    pub(crate) last_write_at: u64,
+    /// The time from the former holder's last write to the successor's claim.
+    pub(crate) gap: Duration,
+    /// How often the successor has read the lock between those two writes.
+    pub(crate) reads: usize,
+}
+
 pub(crate) struct World {
-    server: Server,
+    /// The port for this crate's clients.
+    our_port: Server,
+    /// The peer has a port of its own, so that the server's log tells its requests apart.
+    peer_port: Server,
     pub(crate) runtime: Runtime,
     pub(crate) peer_kind: Kind,
 }
@@ -27,22 +40,23 @@ pub(crate) struct World {
 impl World {
     /// Starts the server and creates its tables. The environment variable `INTEROP_PEER` chooses the kind of peer.
     pub(crate) fn new() -> Self {
-        let server = Server::start();
+        let our_port = Server::start();
+        let peer_port = our_port.open_port(Distance::default());
         let runtime = Runtime::new().unwrap();
 
-        let client = sdk::client(&server.url());
+        let client = sdk::client(&our_port.url());
         runtime.block_on(async {
             for name in ["locks", "journal"] {
                 let table = LockClient::builder(&client, name).table().unwrap();
                 table.ensure(&TableOptions::on_demand()).await.unwrap();
             }
         });
-        Self { server, runtime, peer_kind: Kind::from_env() }
+        Self { our_port, peer_port, runtime, peer_kind: Kind::from_env() }
     }
 
-    fn settings(&self, owner: &str, lease: Duration, heartbeat: Duration) -> Settings {
+    fn settings(port: &Server, owner: &str, lease: Duration, heartbeat: Duration) -> Settings {
         Settings {
-            endpoint: self.server.url(),
+            endpoint: port.url(),
             table: "locks".into(),
             owner: owner.into(),
             lease,
@@ -55,11 +69,11 @@ impl World {
 
     /// Starts the peer, whose owner name is `theirs`. The peer has sent no request yet.
     pub(crate) fn cold_peer(&self, lease: Duration, heartbeat: Duration) -> Peer {
-        Peer::start(&self.peer_kind, &self.settings("theirs", lease, heartbeat))
+        Peer::start(&self.peer_kind, &Self::settings(&self.peer_port, "theirs", lease, heartbeat))
     }
 
-    /// Starts the peer and lets it send one request. A JVM's first request can take seconds, which must not count
-    /// towards the times that a scenario checks.
+    /// Starts the peer and lets it send one request. A JVM's first request can take seconds, in which a short lease
+    /// would expire.
     fn warm_peer(&self, heartbeat: Duration) -> Peer {
         let mut peer = self.cold_peer(PEER_LEASE, heartbeat);
         assert_eq!(peer.ask("get unused"), "absent");
@@ -77,7 +91,7 @@ impl World {
     /// Starts a client of this crate in a process of its own, so that a test can kill the client.
     pub(crate) fn our_process(&self, owner: &str, fencing_tokens: FencingTokens) -> Peer {
         let kind = Kind::Ours { lease_format: self.peer_kind.lease_format(), fencing_tokens };
-        Peer::start(&kind, &self.settings(owner, OUR_LEASE, OUR_HEARTBEAT))
+        Peer::start(&kind, &Self::settings(&self.our_port, owner, OUR_LEASE, OUR_HEARTBEAT))
     }
 
     /// A client of this crate with the owner name `ours`, which writes leases in the peer's format.
@@ -90,7 +104,7 @@ impl World {
         lease_format: LeaseFormat,
         fencing_tokens: FencingTokens,
     ) -> LockClient {
-        let settings = self.settings("ours", OUR_LEASE, OUR_HEARTBEAT);
+        let settings = Self::settings(&self.our_port, "ours", OUR_LEASE, OUR_HEARTBEAT);
         self.runtime.block_on(ours::client(&settings, lease_format, fencing_tokens))
     }
 
@@ -98,5 +112,22 @@ impl World {
     #[track_caller]
     pub(crate) fn record(&self, locks: &LockClient) -> LockRecord {
         self.runtime.block_on(locks.get("job")).unwrap().expect("the lock has no record")
+    }
+
+    /// The first time that the lock `job` has passed between this crate's client and the peer, in either direction.
+    #[track_caller]
+    pub(crate) fn first_succession(&self) -> Succession {
+        let log = self.our_port.log();
+        let mut writes = log.writes_applied("job");
+        // The server notes a write as served only after other clients can read it, so the arrivals give the order.
+        writes.sort_by_key(|write| write.arrived);
+        let change = writes.windows(2).find(|pair| pair[0].client != pair[1].client);
+        let Some([last_write, claim]) = change else { panic!("only one client has written the lock: {writes:?}") };
+
+        let mut reads = log.of(claim.client, last_write.served.unwrap());
+        reads.retain(|call| call.key == "job" && !call.is_write() && call.arrived < claim.arrived);
+
+        let gap = Duration::from_nanos(claim.arrived - last_write.arrived);
+        Succession { last_write_at: last_write.arrived, gap, reads: reads.len() }
     }
 }

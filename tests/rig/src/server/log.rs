@@ -82,7 +82,7 @@ impl Log {
         self.lock().iter().filter_map(|call| Some(call.answered? - call.arrived)).collect()
     }
 
-    /// All applied writes to `key`, of all clients, in the order in which they were applied.
+    /// All applied writes to `key`, of all clients, in the order in which the server has noted them as served.
     pub fn writes_applied(&self, key: &str) -> Vec<Call> {
         let mut calls: Vec<Call> = self.lock().iter().filter(|call| call.applied && call.key == key).cloned().collect();
         calls.sort_by_key(|call| call.served);
