@@ -57,8 +57,8 @@ async fn many_failing_idle_connections_are_replaced_together() {
     let _descriptors = crate::reserve_descriptors(140).await;
     let server = Server::start();
     let locks = client(&server, BehaviorVersion::latest(), Timing::default()).await;
-    // The delay makes the reads overlap, so that each opens a connection.
-    server.set_faults(Faults { response_delay: Duration::from_millis(300), ..Faults::default() });
+    // The delay makes the reads overlap, so that each opens a connection, even on a busy host.
+    server.set_faults(Faults { response_delay: Duration::from_millis(900), ..Faults::default() });
     join_all((0..60).map(|number| locks.get(format!("lock-{number}")))).await;
     assert!(server.accepted_connections() > 20, "{} connections", server.accepted_connections());
 

@@ -15,7 +15,8 @@ const REPORT: &str = r#"echo "$JOB_NAME $JOB_FAILURE $JOB_REASON" >> reports"#;
 
 /// Writes a crontab whose jobs are all due at once, and fail after a second.
 fn write_burst(place: &Place) {
-    let due = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(5);
+    // Nothing is due before a leader has loaded the jobs, which can take more than five seconds on a busy host.
+    let due = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(15);
     let time = due.strftime("%-S %-M %-H %-d %-m * %Y");
     let job = |number| format!("#: name=j{number}\n{time} echo $JOB_NAME >> began; exec ./fails\n");
     place.write("crontab", &format!("CRON_TZ=UTC\n{}", (0..JOBS).map(job).collect::<String>()));
@@ -29,7 +30,10 @@ fn cron(place: &Place) -> Command {
 
 #[track_caller]
 fn assert_each_job_runs_once_and_reaches_the_hook(place: &Place) {
-    wait_until("all reports", || place.lines("reports").len() >= JOBS);
+    // The time for all jobs depends on the host, so each report has its own limit.
+    for count in 1..=JOBS {
+        wait_until("the next report", || place.lines("reports").len() >= count);
+    }
 
     let expected: BTreeSet<String> = (0..JOBS).map(|number| format!("j{number} failed exit code 7")).collect();
     assert_eq!(BTreeSet::from_iter(place.lines("reports")), expected);

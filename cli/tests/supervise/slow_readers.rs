@@ -169,10 +169,10 @@ fn output_for_a_stalled_reader_is_dropped_and_counted() {
 
 #[test]
 fn late_reader_of_the_log_gets_the_errors_and_a_count_of_the_rest() {
-    const JOBS: usize = 999;
+    const VARIABLES: usize = 999;
     let place = Place::new();
-    // Each manual job causes a warning about its `%`. A warning has the crontab's long path, so they overflow the queue.
-    let warned: String = (0..JOBS).map(|job| format!("@manually true %{job}\n")).collect();
+    // Each variable causes a warning about its `$`. A warning has the crontab's long path, so they overflow the queue.
+    let warned: String = (0..VARIABLES).map(|number| format!("V=$X{number}\n")).collect();
     place.write("crontab", &format!("{warned}#: name=bill\n@every 1s exit 3"));
     let path = format!("{}crontab", "./".repeat(1_000));
     let (reader, writer) = full_pipe();
@@ -190,8 +190,12 @@ fn late_reader_of_the_log_gets_the_errors_and_a_count_of_the_rest() {
     let first_error = log.lines().find(|line| line.contains("ERROR") && line.contains("exit code 3")).unwrap();
     let logged_at: jiff::Timestamp = first_error.split(' ').next().unwrap().parse().unwrap();
     assert_in_range("the time of the first error", logged_at, ..=failed_at);
-    let warnings = log.matches("the shell gets % unchanged").count();
-    assert_in_range("the dropped lines", sum_of_counts(&log, " log lines were dropped"), (JOBS - warnings).max(1)..);
+    let warnings = log.matches("$ is not expanded").count();
+    assert_in_range(
+        "the dropped lines",
+        sum_of_counts(&log, " log lines were dropped"),
+        (VARIABLES - warnings).max(1)..,
+    );
 }
 
 #[test]
