@@ -39,7 +39,7 @@ jobs:
           - { group: tests, name: "tests" }
           - { group: simulator, name: "simulator and mutants" }
           - { group: integration, name: "conformance, interop, observability, rollout, restore, pages" }
-          - { group: command-line, name: "long tests and clients" }
+          - { group: command-line, name: "long tests, clients and pages" }
           - { group: real-time, name: "drills, real time and chaos" }
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

@@ -303,7 +303,8 @@ fn process_provider(mode: Mode, settings: Settings, folder: &Path) -> Credential
     let misbehaviour = match mode {
         Mode::Slow => "sleep 1.5".to_owned(),
         Mode::Fail => "if [ $load -lt 2 ] || [ $((load % 2)) = 1 ]; then exit 1; fi".to_owned(),
-        Mode::Hang => "if [ $((load % 2)) = 1 ]; then exec sleep 180; fi".to_owned(),
+        // The SDK does not kill a script that it no longer waits for, so this one ends when the test removes its folder.
+        Mode::Hang => format!("if [ $((load % 2)) = 1 ]; then while [ -e '{counter}' ]; do sleep 1; done; exit 1; fi"),
         Mode::Expire => String::new(),
         Mode::Revoked => format!("if [ $load = 0 ]; then key={REVOKED_KEY}; fi"),
     };
