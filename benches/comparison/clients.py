@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -82,7 +83,11 @@ venv/bin/dynamo-elector table create --table python --partition-key lock_key --s
 def megabytes(pid: int) -> float:
     """Resident, of the process and its children."""
     status = Path(f"/proc/{pid}/status").read_text().split("VmRSS:")[1]
-    children = " ".join(file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/children")).split()
+    children: list[str] = []
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        # A thread may end after it was listed.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            children += (thread / "children").read_text().split()
     return int(status.split()[0]) * 1024 / 1e6 + sum(megabytes(int(child)) for child in children)
 
 

@@ -1,6 +1,6 @@
 """Measures lateness and memory of `dynamo-elector cron` beside supercronic.
 
-cron.py [PROGRAM [SUPERCRONIC [BASELINE]]] takes about three minutes, and prints a table in Markdown. The first two are
+cron.py [PROGRAM [SUPERCRONIC [BASELINE]]] takes about nine minutes, and prints a table in Markdown. The first two are
 found in PATH by default; `go install github.com/aptible/supercronic@v0.2.48` builds the peer. BASELINE is another build
 of the program, which is measured in the same run. The table is a file.
 """
@@ -17,7 +17,7 @@ from pathlib import Path
 
 # For each number of jobs: the seconds that the burst of one tool gets, and how many of its bursts count.
 # A burst's time includes the preparation of the next one, which must not slow the peer.
-BURSTS = {100: (2, 10), 300: (5, 2), 1000: (15, 2)}
+BURSTS = {100: (2, 10), 300: (5, 10), 1000: (15, 10)}
 START_SECONDS = 3
 IDLE_SECONDS = 15
 
