@@ -123,7 +123,7 @@ fn migration_guide_covers_all_exported_symbols() {
     let spans = code_spans(&guide);
     let mentioned: BTreeSet<&str> = spans.iter().flat_map(|span| span.split(|c: char| !c.is_alphanumeric())).collect();
     let go_symbols = include_str!("../interop/symbols/dynamolock-v5.0.0.txt");
-    let java_symbols = include_str!("../interop/symbols/dynamodb-lock-client-1.4.0.txt");
+    let java_symbols = include_str!("../interop/symbols/dynamodb-lock-client-1.5.0.txt");
 
     // A symbol is `Name` or `Type.member`.
     let is_mentioned = |symbol: &str| mentioned.contains(symbol.rsplit('.').next().unwrap());
