@@ -75,7 +75,7 @@ semver:
     baseline="$(cat .ci/baseline)"
     last_break="$(git log --format=%H --numstat "$baseline..HEAD" -- docs/public-api.txt |
       awk 'NF == 1 { commit = $1 } NF == 3 && $2 > 0 && !found { found = commit } END { print found }')"
-    rustup run "$(.ci/toolchain)" "$(.ci/tool cargo-semver-checks 0.50.0)" semver-checks --package dynamo-elector \
+    rustup run "$(.ci/toolchain)" "$(.ci/tool cargo-semver-checks 0.52.0)" semver-checks --package dynamo-elector \
       --all-features --baseline-rev "${last_break:-$baseline}" --release-type minor
 
 # Checks that VERSION can be released: Cargo.toml, CHANGELOG.md and the public API.

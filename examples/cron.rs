@@ -58,7 +58,7 @@ async fn main() -> anyhow::Result<()> {
         })
         // The other side is down now and then.
         .job(Job::every("export", SECOND * 3).at_least_once().retry(5, SECOND / 4), move |run| {
-            let is_down = failures_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+            let is_down = failures_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
             async move {
                 println!("{}, attempt {}: {}", run.id(), run.attempt(), if is_down { "failed" } else { "exported" });
                 if is_down { Err("the other side is down".into()) } else { Ok(()) }

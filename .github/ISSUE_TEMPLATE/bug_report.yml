@@ -12,7 +12,7 @@ body:
     attributes:
       label: Version
       description: Of dynamo-elector, with the features that you enable, and of Rust.
-      placeholder: 0.1.0 with axum, Rust 1.95
+      placeholder: 0.1.0 with axum, Rust 1.100
     validations:
       required: true
   - type: input

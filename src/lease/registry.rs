@@ -36,7 +36,7 @@ struct Entry {
     shared: Weak<HeldLease>,
 }
 
-type Entries = BTreeMap<Key, SmallVec<[Entry; 1]>>;
+type Entries = BTreeMap<Key, SmallVec<Entry, 1>>;
 
 /// All acquisitions of a client whose release is not over. A key has several if an older one still drains.
 #[derive(Debug, Default)]

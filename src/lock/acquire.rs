@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
 use futures::FutureExt;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::LockClient;
 use super::any::{self, Keys, WantedKeys};
@@ -86,7 +86,7 @@ impl LockClient {
     /// applied that claim, its changes of the [data](Acquire::data) and the attributes stay in the record. The client
     /// remembers what it has observed of the record.
     pub fn acquire(&self, key: impl Into<Key>) -> Acquire {
-        Acquire::new(self.clone(), smallvec![key.into()])
+        Acquire::new(self.clone(), SmallVec::from([key.into()]))
     }
 
     /// Waits for the lock on any one of 1 to 64 `keys`, as a distributed semaphore. [`Lock::key`] returns the key that

@@ -14,7 +14,7 @@ use crate::protocol::{MAX_CHOICES, Moment, WaitPolicy};
 use crate::store::Key;
 
 /// The keys that a caller has passed, not yet validated. Most callers pass one key, which is stored without allocation.
-pub(super) type Keys = SmallVec<[Key; 1]>;
+pub(super) type Keys = SmallVec<Key, 1>;
 
 /// The validated keys of an acquisition, in the form in which the table stores them.
 pub(super) enum WantedKeys {

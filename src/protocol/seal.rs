@@ -64,7 +64,7 @@ pub(crate) struct Sealing {
 enum Proof {
     Given,
     /// A response must first show one of these versions, which this acquisition has sent since the read.
-    Wanted(SmallVec<[Version; 2]>),
+    Wanted(SmallVec<Version, 2>),
 }
 
 impl Sealing {

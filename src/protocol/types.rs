@@ -257,7 +257,7 @@ pub(crate) enum WriteKind {
 /// The most versions that a condition accepts. If more versions may be current, the holder reads the record first (R3).
 pub(super) const MAX_ACCEPTED_VERSIONS: usize = 4;
 /// The versions that the condition of a write accepts. They are stored inline, so that a heartbeat does not allocate.
-pub(crate) type AcceptedVersions = SmallVec<[Version; MAX_ACCEPTED_VERSIONS]>;
+pub(crate) type AcceptedVersions = SmallVec<Version, MAX_ACCEPTED_VERSIONS>;
 
 /// One conditional write, which may be sent in several attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

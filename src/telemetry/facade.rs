@@ -81,7 +81,7 @@ pub(super) enum Text<'a> {
 pub(super) struct Series<'a> {
     pub(super) facade: Facade,
     pub(super) name: &'static str,
-    pub(super) labels: SmallVec<[(&'static str, Text<'a>); 4]>,
+    pub(super) labels: SmallVec<(&'static str, Text<'a>), 4>,
 }
 
 /// Evaluates `$body` with the handle that the macro `$kind` of `metrics` returns for a series.

@@ -29,7 +29,7 @@ impl Intercept for ScanCapacityMeter {
         let page = context.output_or_error().ok().and_then(|output| output.downcast_ref::<ScanOutput>());
         if let Some(units) = page.and_then(|page| page.consumed_capacity()?.capacity_units()) {
             let add = |sum| Some((f64::from_bits(sum) + units).to_bits());
-            _ = CONSUMED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            _ = CONSUMED.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         }
         Ok(())
     }

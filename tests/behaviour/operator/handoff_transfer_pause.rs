@@ -239,7 +239,7 @@ async fn flood_of_nominations_neither_ends_term_nor_delays_failover() {
     let token = replicas.fencing_token_of_node_1();
 
     let flood = tokio::spawn(async move {
-        for turn in 0_u32.. {
+        for turn in 0..u32::MAX {
             drop_after(100, operator.transfer("e", format!("nobody-{turn}"))).await;
         }
     });

@@ -264,7 +264,7 @@ impl PanicTrigger {
     }
 
     fn maybe_panic(&self) {
-        let was_armed = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
+        let was_armed = self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
         if was_armed {
             panic!("injected panic in telemetry");
         }

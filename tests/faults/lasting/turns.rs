@@ -386,7 +386,7 @@ async fn rival_in_a_crash_loop_costs_only_its_leases() {
 
     let mut crashes = 0;
     let crash_loop = async {
-        for seed in 2.. {
+        for seed in 2..u64::MAX {
             let rival = Client::new(&engine, seed, |settings| settings).await;
             rival.connect(&network);
             let lock = rival.locks.acquire("job").await.unwrap();

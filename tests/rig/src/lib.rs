@@ -14,6 +14,12 @@
     reason = "these lints are for a published API"
 )]
 
+// `Cargo.toml` says why these are dependencies.
+use divan as _;
+use gungraun as _;
+use num_traits as _;
+use proptest as _;
+
 pub mod checks;
 #[cfg(unix)]
 pub mod cli;

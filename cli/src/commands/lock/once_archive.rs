@@ -88,7 +88,8 @@ impl KeyArchive {
 
     pub(super) fn contains(&self, key: &str) -> bool {
         let wanted = hash(key);
-        self.hashes.chunks_exact(HASH_BYTES).any(|stored| stored == wanted)
+        let (hashes, _) = self.hashes.as_chunks::<HASH_BYTES>();
+        hashes.iter().any(|stored| wanted == stored)
     }
 
     /// Adds keys, and forgets the oldest keys beyond [`MAX_HASHES`].

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{percent, time_of_day};
 use crate::view::{Renewal, Term};
@@ -36,7 +36,7 @@ pub(super) fn term_colours(terms: &[Term]) -> Vec<usize> {
 
 /// Draws `terms` as bars on a time axis, in their owners' colours, with a marker at each forced end. Between the bars,
 /// the axis is red where the election had no leader, and grey where the state is unknown.
-pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Markup {
+pub(super) fn timeline(terms: &[Term], colours: &[usize]) -> Html {
     let Some(oldest) = terms.last().filter(|term| !term.began_ago.is_zero()) else { return html! {} };
     let total = oldest.began_ago;
     // The horizontal position of the moment `ago`: 0 is the start of the oldest term, and 1 is now.
@@ -83,7 +83,7 @@ fn known_until(term: &Term) -> Duration {
 
 /// Draws the share of the lease that was left at each heartbeat. At the bottom of the chart, the lease is lost, and
 /// a red line marks each loss.
-pub(super) fn lease_margins(renewals: &[Renewal]) -> Markup {
+pub(super) fn lease_margins(renewals: &[Renewal]) -> Html {
     let (Some(first), Some(last)) = (renewals.first(), renewals.last()) else { return html! {} };
 
     let total_seconds = last.at.saturating_duration_since(first.at).as_secs_f64().max(0.001);

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::response::Html;
 use dynamo_elector::EndReason;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::charts::{lease_margins, owner_class, term_colours, timeline};
 use super::layout::{
@@ -14,7 +13,7 @@ use super::layout::{
     time_so_far, url_encode,
 };
 use super::overview::leader_placeholder;
-use super::page_state::{ErrorPage, PageState, html_response};
+use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::{election_actions, forms, jobs};
 use crate::http::request::QueryParams;
 use crate::output::{at_most, format_duration};
@@ -23,7 +22,7 @@ use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
 /// How many of the latest terms the page shows.
 const MAX_TERMS: usize = 50;
 
-pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let election = pages.fresh_election(&query).await?;
     let requests = pages.view.recent_requests(&election.name);
     let mut terms = pages.view.terms(&election.name);
@@ -66,7 +65,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     Ok(html_response(page_frame(&title, Some(&events), &pages.view.title, &content)))
 }
 
-fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Markup {
+fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Html {
     let leader = election.leader.as_ref();
     html! {
         dl.facts {
@@ -96,7 +95,7 @@ fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Markup {
     }
 }
 
-fn term_history(terms: &[Term]) -> Markup {
+fn term_history(terms: &[Term]) -> Html {
     let Some(oldest) = terms.last() else { return html! { h2 { "Terms" } p { "No terms yet." } } };
     if terms.iter().any(|term| term.is_time_doubtful) {
         let explanation = "The leaders' clocks disagree, so the times of past terms are unknown.";
@@ -142,7 +141,7 @@ fn was_released_by_force(term: &Term) -> bool {
 }
 
 /// The history of a plain lock. It shows no gaps, because it is normal for a lock to have no holder.
-fn lock_holders(terms: &[Term]) -> Markup {
+fn lock_holders(terms: &[Term]) -> Html {
     html! {
         h2 { "Holders" }
         p { "The table keeps only the last holder of a lock. Earlier holders are listed if this server saw them." }
@@ -151,7 +150,7 @@ fn lock_holders(terms: &[Term]) -> Markup {
 }
 
 /// On a small screen the style sheet shows each row as a block, so that the column "End" is visible without scrolling.
-fn term_table(terms: &[Term], is_lock: bool) -> Markup {
+fn term_table(terms: &[Term], is_lock: bool) -> Html {
     let titles: &[&str] = if is_lock {
         &["Holder", "Fencing token", "Began", "Lasted", "End"]
     } else {
@@ -171,7 +170,7 @@ fn term_table(terms: &[Term], is_lock: bool) -> Markup {
     }
 }
 
-fn term_row(term: &Term, colour: usize, is_lock: bool) -> Markup {
+fn term_row(term: &Term, colour: usize, is_lock: bool) -> Html {
     html! {
         tr role="row" {
             th role="rowheader" scope="row" {
@@ -199,7 +198,7 @@ fn term_row(term: &Term, colour: usize, is_lock: bool) -> Markup {
     }
 }
 
-fn heartbeats(renewals: &[Renewal]) -> Markup {
+fn heartbeats(renewals: &[Renewal]) -> Html {
     let lowest = renewals.iter().map(|renewal| renewal.margin).fold(1.0, f64::min);
     let lowest_percent = format!("{:.0} %", lowest * 100.0);
     let losses = renewals.iter().filter(|renewal| renewal.is_lost).count();

@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use dynamo_elector::LockRecord;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, text_field};
 use super::layout::url_encode;
@@ -139,7 +139,7 @@ pub(super) fn confirmation_text(action_id: &str, election: &ElectionSnapshot) ->
     }
 }
 
-pub(super) fn action_bar(pages: &PageState, election: &ElectionSnapshot) -> Markup {
+pub(super) fn action_bar(pages: &PageState, election: &ElectionSnapshot) -> Html {
     let button = |action: &ElectionAction| {
         let (title, effect) = action.title_and_effect(election);
         let form = format!("operate?do={}&name={}", action.id, url_encode(&election.name));
@@ -194,7 +194,7 @@ fn election_fields(
     action: &ElectionAction,
     election: &ElectionSnapshot,
     record: Option<&LockRecord>,
-) -> Markup {
+) -> Html {
     let leader = election.leader.as_ref().map(|leader| &leader.owner);
     html! {
         (hidden_field("pauses", record.map_or(0, LockRecord::pause_count)))
@@ -213,7 +213,7 @@ fn own_election(pages: &PageState, query: &QueryParams) -> Result<ServedElection
 
 /// The field in which the operator names the next leader. The table has no list of candidates, so the field suggests
 /// earlier leaders, which are probably still running.
-fn next_leader_field(pages: &PageState, name: &str, leader: Option<&String>) -> Markup {
+fn next_leader_field(pages: &PageState, name: &str, leader: Option<&String>) -> Html {
     let mut known = Vec::new();
     for term in pages.view.terms(name) {
         if Some(&term.owner) == leader {

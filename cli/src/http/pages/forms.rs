@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, post};
 use dynamo_elector::{Error, ErrorKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use uuid::Uuid;
 
 use super::layout::{format_message, page_frame, time_ago};
@@ -44,7 +44,7 @@ pub(super) struct ActionButton {
 
 /// The buttons of a page. They stand directly below the page's title, and a button keeps its place while its action is
 /// not available. So no update moves a button, or puts another action under the user's finger.
-pub(super) fn action_bar(pages: &PageState, buttons: impl IntoIterator<Item = ActionButton>) -> Markup {
+pub(super) fn action_bar(pages: &PageState, buttons: impl IntoIterator<Item = ActionButton>) -> Html {
     html! {
         @if pages.authorizer.has_token() {
             ul.actions #actions aria-label="Actions" {
@@ -62,7 +62,7 @@ pub(super) fn action_bar(pages: &PageState, buttons: impl IntoIterator<Item = Ac
 }
 
 /// Tells the user of a read-only server how to get the buttons. `actions` says what they do.
-pub(super) fn read_only_hint(pages: &PageState, actions: &str) -> Markup {
+pub(super) fn read_only_hint(pages: &PageState, actions: &str) -> Html {
     html! {
         @if !pages.authorizer.has_token() {
             p.muted #read-only { "Start this program with " code { "--api-token-file" } " to " (actions) " from here." }
@@ -72,7 +72,7 @@ pub(super) fn read_only_hint(pages: &PageState, actions: &str) -> Markup {
 
 /// Shows the latest requests that operators have made through this server, each with its result. `query` is that of the
 /// page, and may say what has become of the form that led to the page.
-pub(super) fn request_notices(query: &QueryParams, requests: &[TrackedRequest]) -> Markup {
+pub(super) fn request_notices(query: &QueryParams, requests: &[TrackedRequest]) -> Html {
     let note = match query.get("form") {
         Some("repeated") => Some("That form had been sent before, so nothing more was done."),
         Some("untracked") => Some("The request is stored, but too many requests are in progress to show its result."),
@@ -99,11 +99,11 @@ pub(super) struct FormPage<'a> {
     pub(super) title: String,
     pub(super) effect: &'a str,
     /// The state on which the form acts, as the entries of a description list.
-    pub(super) facts: Markup,
+    pub(super) facts: Html,
     /// The relative address to which the form is sent.
     pub(super) path: &'a str,
     /// Password managers store the API token under the user name in the field `by`, so every form needs that field.
-    pub(super) fields: Markup,
+    pub(super) fields: Html,
     pub(super) button: &'a str,
     /// The address of the page to which "Cancel" leads.
     pub(super) back: String,
@@ -129,11 +129,11 @@ impl FormPage<'_> {
     }
 }
 
-pub(super) fn hidden_field(name: &str, value: impl ToString) -> Markup {
+pub(super) fn hidden_field(name: &str, value: impl ToString) -> Html {
     html! { input type="hidden" name=(name) value=(value.to_string()); }
 }
 
-pub(super) fn text_field(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Markup {
+pub(super) fn text_field(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Html {
     html! {
         label for=(name) { (label) }
         input id=(name) type="text" name=(name) autocomplete=(autocomplete) maxlength="256" required[is_required];
@@ -141,11 +141,11 @@ pub(super) fn text_field(name: &str, label: &str, autocomplete: &str, is_require
 }
 
 /// The field `by` of a form whose action does not record the operator's name.
-pub(super) fn unused_name_field() -> Markup {
+pub(super) fn unused_name_field() -> Html {
     html! { input type="text" name="by" autocomplete="username" hidden; }
 }
 
-fn api_token_field() -> Markup {
+fn api_token_field() -> Html {
     html! {
         label for="token" { "API token" }
         input #token type="password" name="token" autocomplete="current-password" required aria-describedby="hint";

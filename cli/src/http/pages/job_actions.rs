@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::Response;
 use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::JobStatus;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
 use super::layout::{time_ago, url_encode};
@@ -68,7 +68,7 @@ fn requested_form(query: &QueryParams) -> Result<&'static JobActionForm, ErrorPa
 }
 
 /// Shows the operators' latest requests for a job, each with its result, unless that result no longer holds.
-pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: JobView<'_>) -> Markup {
+pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: JobView<'_>) -> Html {
     let is_of_job =
         |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if *name == job.status.name);
     let mut requests = pages.view.requests.recent(election, is_of_job);
@@ -88,7 +88,7 @@ pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: 
     forms::request_notices(query, &requests)
 }
 
-pub(super) fn action_bar(pages: &PageState, election: &str, job: &JobStatus) -> Markup {
+pub(super) fn action_bar(pages: &PageState, election: &str, job: &JobStatus) -> Html {
     let button = |&JobActionForm { action, id, title, effect }: &JobActionForm| {
         let form = format!("operate-job?do={id}&name={}&job={}", url_encode(election), url_encode(&job.name));
         ActionButton { id, title, effect, link: action.applies_to(job).then_some(form) }
@@ -131,7 +131,7 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
 }
 
 /// Names the runs and the pause that a form can act on.
-fn facts(job: &JobStatus) -> Markup {
+fn facts(job: &JobStatus) -> Html {
     html! {
         div {
             dt { "Open runs" }

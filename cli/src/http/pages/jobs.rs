@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::response::Html;
 use dynamo_elector::schedule::RunState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms;
 use super::job_actions::{self, link, no_such_job};
 use super::layout::{
     format_message, page_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, unknown_box, url_encode,
 };
-use super::page_state::{ErrorPage, PageState, html_response};
+use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::search::Search;
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
@@ -25,7 +24,7 @@ const MAX_ROWS: usize = 200;
 
 /// A link to the list of an election's jobs, whose text sums up their state. Returns `None` if the election has no
 /// schedule.
-pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<Markup> {
+pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<Html> {
     let jobs = pages.view.schedules.get(&election.name)?.latest();
     let text =
         if jobs.error.is_some() { "The state of the jobs is unknown".to_owned() } else { jobs.summary(election).0 };
@@ -35,7 +34,7 @@ pub(super) fn summary(pages: &PageState, election: &ElectionSnapshot) -> Option<
 pub(super) async fn list_page(
     State(pages): State<Arc<PageState>>,
     query: QueryParams,
-) -> Result<Html<String>, ErrorPage> {
+) -> Result<HtmlResponse, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
     let name = &election.name;
     let reading = schedule.fresh_jobs().await;
@@ -72,7 +71,7 @@ pub(super) async fn list_page(
 pub(super) async fn job_page(
     State(pages): State<Arc<PageState>>,
     query: QueryParams,
-) -> Result<Html<String>, ErrorPage> {
+) -> Result<HtmlResponse, ErrorPage> {
     let (election, schedule) = pages.schedule(&query)?;
     let name = &election.name;
     let reading = schedule.fresh_jobs().await;
@@ -137,12 +136,12 @@ pub(super) async fn job_page(
 }
 
 /// Renders a page that updates itself whenever the state of `election` or of its jobs changes.
-fn live_page(pages: &PageState, election: &str, title: &str, content: &Markup) -> Html<String> {
+fn live_page(pages: &PageState, election: &str, title: &str, content: &Html) -> HtmlResponse {
     let events = format!("events?name={}", url_encode(election));
     html_response(page_frame(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
 }
 
-fn leader_sentence(election: &ElectionSnapshot) -> Markup {
+fn leader_sentence(election: &ElectionSnapshot) -> Html {
     html! {
         @match (election.leader_title(), election.without_leader()) {
             (Some(leader), _) => { "Leader: " (leader) "." }
@@ -152,7 +151,7 @@ fn leader_sentence(election: &ElectionSnapshot) -> Markup {
     }
 }
 
-fn table_header(titles: &[&str]) -> Markup {
+fn table_header(titles: &[&str]) -> Html {
     html! {
         thead role="rowgroup" {
             tr role="row" { @for title in titles { th role="columnheader" scope="col" { (title) } } }
@@ -160,7 +159,7 @@ fn table_header(titles: &[&str]) -> Markup {
     }
 }
 
-fn job_row(election: &str, job: JobView<'_>) -> Markup {
+fn job_row(election: &str, job: JobView<'_>) -> Html {
     let name = &job.status.name;
     let last_run = job.runs().next().filter(|_| !job.is_unknown);
     html! {
@@ -184,7 +183,7 @@ fn job_row(election: &str, job: JobView<'_>) -> Markup {
     }
 }
 
-fn next_run(job: JobView<'_>) -> Markup {
+fn next_run(job: JobView<'_>) -> Html {
     if job.is_unknown {
         return html! { "unknown" };
     }
@@ -200,7 +199,7 @@ fn next_run(job: JobView<'_>) -> Markup {
 }
 
 /// Shows `text`, followed by a progress bar if the job has a backfill in progress.
-fn details_with_progress(job: JobView<'_>, text: &str) -> Markup {
+fn details_with_progress(job: JobView<'_>, text: &str) -> Html {
     let started = job.status.backfill_started;
     let left = job.status.backfill_left;
     html! {
@@ -209,7 +208,7 @@ fn details_with_progress(job: JobView<'_>, text: &str) -> Markup {
     }
 }
 
-fn run_row(run: RunView<'_>, host: Option<&str>) -> Markup {
+fn run_row(run: RunView<'_>, host: Option<&str>) -> Html {
     let status = run.status;
     html! {
         tr role="row" {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::http::request::is_web_url;
 use crate::output::{format_live_duration, millis, store_time};
@@ -14,7 +14,7 @@ use crate::view::{ElectionSnapshot, Mark, RemainingLease};
 
 /// Wraps `content` in a complete HTML document. `events` is the URL of the stream that keeps the content up to date, if
 /// any. `source` is shown in the header, and names the table or the process that the data comes from.
-pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, content: &Markup) -> Markup {
+pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, content: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -43,7 +43,7 @@ pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, conten
 }
 
 /// Makes a browser without JavaScript load the page again.
-pub(super) fn reload_without_script() -> Markup {
+pub(super) fn reload_without_script() -> Html {
     html! { noscript { meta http-equiv="refresh" content="5"; } }
 }
 
@@ -57,7 +57,7 @@ fn iso_timestamp(age: Duration) -> String {
 }
 
 /// Shows `age` as "5.0 s ago". The page's script keeps counting up.
-pub(super) fn time_ago(age: Duration) -> Markup {
+pub(super) fn time_ago(age: Duration) -> Html {
     let time = iso_timestamp(age);
     html! {
         time datetime=(time) title=(time) data-ago=(millis(age)) data-end=" ago" { (format_live_duration(age)) " ago" }
@@ -65,17 +65,17 @@ pub(super) fn time_ago(age: Duration) -> Markup {
 }
 
 /// Shows how long an activity that is still in progress has lasted. The page's script keeps counting up.
-pub(super) fn time_so_far(age: Duration) -> Markup {
+pub(super) fn time_so_far(age: Duration) -> Html {
     html! { time datetime=(iso_timestamp(age)) data-ago=(millis(age)) data-end="" { (format_live_duration(age)) } }
 }
 
 /// Shows the time until an event is due. The page's script keeps counting down.
-pub(super) fn time_left(left: Duration) -> Markup {
+pub(super) fn time_left(left: Duration) -> Html {
     html! { span data-in=(millis(left)) { @if left.is_zero() { "now" } @else { "in " (format_live_duration(left)) } } }
 }
 
 /// Shows the UTC time of the moment that was `age` ago, with the date unless that moment was today.
-pub(super) fn time_of_day(age: Duration) -> Markup {
+pub(super) fn time_of_day(age: Duration) -> Html {
     let now = store_time::now();
     let time = store_time::now().checked_sub(age).unwrap_or(Timestamp::MIN);
     let day = |time: Timestamp| time.strftime("%F").to_string();
@@ -85,7 +85,7 @@ pub(super) fn time_of_day(age: Duration) -> Markup {
 
 /// Shows the address that a leader or a member advertises. Only `http` and `https` URLs become links, because any
 /// client with write access to the record can choose this text.
-pub(super) fn advertised_address(text: &str) -> Markup {
+pub(super) fn advertised_address(text: &str) -> Html {
     html! {
         @if is_web_url(text) {
             a href=(text) rel="noreferrer noopener" { (text.trim_start_matches("http://")) }
@@ -96,7 +96,7 @@ pub(super) fn advertised_address(text: &str) -> Markup {
 }
 
 /// Shows a message that was written for a terminal. Words in backticks, such as `` `scheduler` ``, become `<code>`.
-pub(super) fn format_message(text: &str) -> Markup {
+pub(super) fn format_message(text: &str) -> Html {
     let mut parts = Vec::new();
     let mut plain_from = 0;
     for (backtick, _) in text.match_indices('`') {
@@ -133,7 +133,7 @@ fn code_before_backtick(text: &str) -> Option<&str> {
 }
 
 /// Shows a box that describes `problem`, with the advice below the description.
-pub(super) fn problem_box(problem: &Problem) -> Markup {
+pub(super) fn problem_box(problem: &Problem) -> Html {
     html! {
         p.problem {
             (format_message(&problem.what))
@@ -143,23 +143,23 @@ pub(super) fn problem_box(problem: &Problem) -> Markup {
 }
 
 /// Shows a box that says why a state is unknown. The page's script fetches the page again as long as it has such a box.
-pub(super) fn unknown_box(why: &str) -> Markup {
+pub(super) fn unknown_box(why: &str) -> Html {
     html! { p.problem #unknown data-retry { (format_message(why)) } }
 }
 
 /// Shows the age of the last heartbeat, even if the leader that sent it has died.
-pub(super) fn last_heartbeat(election: &ElectionSnapshot) -> Markup {
+pub(super) fn last_heartbeat(election: &ElectionSnapshot) -> Html {
     let age = election.lease.map(RemainingLease::age).or(election.last_heartbeat);
     html! { @if let Some(age) = age { span.beat { (time_ago(age)) } } @else { "–" } }
 }
 
 /// Shows when a record without a known holder was last read, because a process may have acquired it since.
-pub(super) fn last_checked(election: &ElectionSnapshot) -> Markup {
+pub(super) fn last_checked(election: &ElectionSnapshot) -> Html {
     html! { @if let Some(age) = election.read_age { span.address.muted { "checked " (time_ago(age)) } } }
 }
 
 /// Shows the remaining time of a lease as a bar. The page's script shrinks the bar until the next heartbeat.
-pub(super) fn lease_bar(lease: RemainingLease) -> Markup {
+pub(super) fn lease_bar(lease: RemainingLease) -> Html {
     html! {
         span.lease data-left=(millis(lease.left)) data-full=(millis(lease.full)) {
             svg aria-hidden="true" {
@@ -176,7 +176,7 @@ pub(super) fn percent(share: f64) -> String {
 }
 
 /// Draws `mark` as SVG. Each mark has its own shape, so that colour-blind users can tell the marks apart.
-pub(super) fn status_icon(mark: Mark) -> Markup {
+pub(super) fn status_icon(mark: Mark) -> Html {
     let (class, shape) = match mark {
         Mark::Problem => ("bad", "M6 1 11.5 11H.5Z"),
         Mark::Unknown => ("unknown", "M6 0 12 6 6 12 0 6ZM6 3 3 6 6 9 9 6Z"),

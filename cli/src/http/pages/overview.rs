@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::response::Html;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{
     advertised_address, format_message, last_checked, last_heartbeat, lease_bar, page_frame, status_icon, unknown_box,
     url_encode,
 };
-use super::page_state::{PageState, html_response};
+use super::page_state::{HtmlResponse, PageState, html_response};
 use super::search::Search;
 use super::{election_actions, jobs, shard_actions};
 use crate::http::request::QueryParams;
@@ -25,7 +24,7 @@ const MAX_ROWS: usize = 500;
 /// How long the page waits for fresh data from DynamoDB. After this time it shows the recent data that the server has.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Html<String> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> HtmlResponse {
     let search = Search::new(&query);
 
     let view = &pages.view;
@@ -155,7 +154,7 @@ fn pause_alerts<'a>(
     alerts
 }
 
-fn alert_list(id: &str, class: &str, icon: Mark, alerts: &[AlertListItem<'_>]) -> Markup {
+fn alert_list(id: &str, class: &str, icon: Mark, alerts: &[AlertListItem<'_>]) -> Html {
     let omitted = alerts.len().saturating_sub(MAX_ALERTS);
     html! {
         @if !alerts.is_empty() {
@@ -180,7 +179,7 @@ pub(super) fn leader_placeholder(election: &ElectionSnapshot) -> String {
 }
 
 /// Shows one table of elections, and below it one table of plain locks.
-fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Markup {
+fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Html {
     let (locks, elections): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_lock);
     html! {
         @if !elections.is_empty() { (table(pages, "Election", "Leader", &elections)) }
@@ -190,7 +189,7 @@ fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Markup {
 
 /// The table has explicit ARIA roles. On a small screen the style sheet shows rows as blocks, and browsers would then
 /// no longer present the table as a table to screen readers.
-fn table(pages: &PageState, name_title: &str, leader_title: &str, elections: &[&ElectionSnapshot]) -> Markup {
+fn table(pages: &PageState, name_title: &str, leader_title: &str, elections: &[&ElectionSnapshot]) -> Html {
     let is_candidate_in_any = elections.iter().any(|election| election.role.is_some());
     html! {
         table.list role="table" {
@@ -210,7 +209,7 @@ fn table(pages: &PageState, name_title: &str, leader_title: &str, elections: &[&
     }
 }
 
-fn row(pages: &PageState, election: &ElectionSnapshot) -> Markup {
+fn row(pages: &PageState, election: &ElectionSnapshot) -> Html {
     let leader_column = if election.is_lock { "Holder" } else { "Leader" };
     let no_leader_class = if election.state.is_trouble() { "bad" } else { "muted" };
     html! {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use dynamo_elector::shards::ShardAdmin;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -121,10 +121,12 @@ impl IntoResponse for ErrorPage {
     }
 }
 
+pub(super) type HtmlResponse = axum::response::Html<String>;
+
 /// Renders `page`, and replaces Unicode's bidirectional overrides, embeddings and isolates. A record that another
 /// program wrote may contain these characters, which would change the direction of the text after them. The names of
 /// elections can't contain these characters, and so are never altered.
-pub(super) fn html_response(page: Markup) -> Html<String> {
+pub(super) fn html_response(page: Html) -> HtmlResponse {
     let is_bidi_control = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    Html(page.into_string().replace(is_bidi_control, "\u{fffd}"))
+    axum::response::Html(page.into_string().replace(is_bidi_control, "\u{fffd}"))
 }

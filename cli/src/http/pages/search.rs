@@ -1,6 +1,6 @@
 //! The search for names, on the pages that list elections or jobs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::http::request::QueryParams;
 
@@ -27,7 +27,7 @@ impl<'a> Search<'a> {
     }
 
     /// The search field of a list with this many `entries`. `election` is the parameter `name` of the list's page.
-    pub(super) fn form(&self, entries: usize, election: Option<&str>) -> Markup {
+    pub(super) fn form(&self, entries: usize, election: Option<&str>) -> Html {
         html! {
             @if entries > SEARCH_THRESHOLD || !self.is_empty() {
                 form.search #find role="search" {

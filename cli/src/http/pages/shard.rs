@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::response::Html;
 use maud::html;
 
 use super::forms;
 use super::layout::{page_frame, unknown_box};
-use super::page_state::{ErrorPage, PageState, html_response};
+use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::view::groups::Group;
 use crate::view::{Patience, read_once};
 
-pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
     let shard_name = query.get("shard").unwrap_or_default();
     let reading = pages.group(name).await?;

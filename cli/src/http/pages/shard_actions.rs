@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use dynamo_elector::shards::{ShardAdmin, ShardState};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, write_error};
 use super::layout::url_encode;
@@ -135,7 +135,7 @@ pub(super) fn request_notices(
     name: &str,
     shard: Option<&str>,
     group: Option<&Group>,
-) -> Markup {
+) -> Html {
     let is_wanted = |subject: &RequestSubject| match subject {
         RequestSubject::Group { change, .. } => shard.is_none_or(|shard| change.concerns(shard)),
         _ => false,
@@ -151,7 +151,7 @@ pub(super) fn request_notices(
 }
 
 /// The buttons of a shard's or a group's page. `group` is `None` if the group can't be read.
-pub(super) fn action_bar(pages: &PageState, name: &str, group: Option<&Group>, shard: Option<&str>) -> Markup {
+pub(super) fn action_bar(pages: &PageState, name: &str, group: Option<&Group>, shard: Option<&str>) -> Html {
     let button = |&ShardActionForm { action, id, title, effect }: &ShardActionForm| {
         let form = format!("operate-shards?do={id}&{}", query_string(name, shard));
         let is_available = group.is_some_and(|group| is_offered(action, group, shard));

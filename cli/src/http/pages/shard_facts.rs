@@ -4,14 +4,14 @@ use std::time::SystemTime;
 
 use dynamo_elector::Error;
 use dynamo_elector::shards::{ShardAdmin, ShardFailure};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::time_of_day;
 use crate::view::groups::Group;
 use crate::view::job::since;
 
 /// Shows the state and the owner of a shard.
-pub(super) fn shard_facts(group: &Group, name: &str) -> Markup {
+pub(super) fn shard_facts(group: &Group, name: &str) -> Html {
     let shard = group.shards.iter().find(|shard| shard.name == name);
     let owner = group.member(shard.and_then(|shard| shard.slot));
     html! {
@@ -42,7 +42,7 @@ impl CheckpointFacts {
         format!("{bytes}-{}", saved_at.unwrap_or_default().as_micros())
     }
 
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         html! {
             div { dt { "Checkpoint" } dd { @if let Some(bytes) = self.bytes { (bytes) " bytes" } @else { "none" } } }
             @if let Some(age) = self.saved_at.map(since) {

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::response::Html;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::charts::{COLOURS, owner_class};
 use super::forms;
 use super::layout::{advertised_address, page_frame, percent, problem_box, status_icon, unknown_box};
-use super::page_state::{ErrorPage, PageState, html_response};
+use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::search::Search;
 use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use crate::http::request::QueryParams;
@@ -22,7 +21,7 @@ const SHARDS_PER_ROW: usize = 100;
 const STATE_SYMBOLS: [(&str, &str); 5] =
     [("unowned", "○"), ("failing", "▲"), ("moving", "→"), ("paused", "‖"), ("removing", "×")];
 
-pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &Search<'_>) -> Markup {
+pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &Search<'_>) -> Html {
     let found: Vec<_> = groups.iter().filter(|(name, _)| search.matches(name)).collect();
     html! {
         @if !found.is_empty() {
@@ -44,7 +43,7 @@ pub(super) fn overview(groups: &[(String, GroupReadResult)], search: &Search<'_>
     }
 }
 
-pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<Html<String>, ErrorPage> {
+pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
     let reading = pages.group(name).await?;
     let group = reading.as_deref().ok();
@@ -91,7 +90,7 @@ fn describe_shard(group: &Group, slot: Option<u32>, state: &str) -> String {
 }
 
 /// Draws a bar with a segment for each live member, whose width is the member's share of the group's shards.
-fn share_bar(group: &Group) -> Markup {
+fn share_bar(group: &Group) -> Html {
     let share = |shards: usize| percent(shards as f64 / group.shards.len().max(1) as f64);
 
     let mut segments = Vec::new();
@@ -112,7 +111,7 @@ fn share_bar(group: &Group) -> Markup {
     }
 }
 
-fn shard_tiles(group: &Group) -> Markup {
+fn shard_tiles(group: &Group) -> Html {
     html! {
         ul.tiles {
             @for shard in &group.shards {
@@ -136,7 +135,7 @@ fn shard_tiles(group: &Group) -> Markup {
 }
 
 /// Draws the shard map of a large group. Adjacent shards with the same owner and state share one rectangle.
-fn shard_rows(group: &Group) -> Markup {
+fn shard_rows(group: &Group) -> Html {
     let height = group.shards.len().div_ceil(SHARDS_PER_ROW);
     html! {
         svg.rows role="img" aria-label="The owner of each shard. The table below has the shares"
@@ -172,7 +171,7 @@ fn runs_of_equal_shards(row: &[Shard]) -> Vec<(usize, &[Shard])> {
     runs
 }
 
-fn member_table(group: &Group) -> Markup {
+fn member_table(group: &Group) -> Html {
     let cells =
         |member: &Member| [member.state.into(), member.share(), member.weight.to_string(), member.failing.to_string()];
     let titles = ["State", "Shards", "Weight", "Failing shards"];
