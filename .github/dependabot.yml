@@ -10,6 +10,7 @@ updates:
     schedule: { interval: weekly }
     ignore:
       - dependency-name: rust # follows .ci/toolchain
+      - dependency-name: python # follows .python-version
   - package-ecosystem: github-actions
     directory: /
     schedule: { interval: weekly }

@@ -3,8 +3,13 @@
 #     docker build --file packaging/Dockerfile --tag dynamo-elector .
 #
 # To use an archive that is built already, add `--build-context archive=FOLDER`. The folder must have only one archive.
-FROM rust:1.95.0-trixie AS build
-RUN apt-get update && apt-get install -y --no-install-recommends npm python3-venv
+FROM python:3.15-trixie AS python
+FROM node:26-trixie AS node
+
+FROM rust:1.100.1-trixie AS build
+COPY --from=python /usr/local/ /usr/local/
+COPY --from=node /usr/local/ /usr/local/
+RUN ldconfig
 WORKDIR /source
 COPY . .
 RUN packaging/build

@@ -38,7 +38,7 @@ jobs:
           - { group: lint, name: "lint and docs" }
           - { group: tests, name: "tests" }
           - { group: simulator, name: "simulator and mutants" }
-          - { group: integration, name: "conformance, interop, observability, rollout, restore, pages" }
+          - { group: integration, name: "conformance, interop, observability, rollout, restore" }
           - { group: command-line, name: "long tests, clients and pages" }
           - { group: real-time, name: "drills, real time and chaos" }
     steps:
@@ -47,6 +47,8 @@ jobs:
           fetch-depth: 0 # `.ci/released-program` builds an earlier commit
           persist-credentials: false
       - uses: ./.github/actions/toolchain
+      - if: matrix.group == 'integration'
+        uses: ./.github/actions/go-and-java
       - if: inputs.deep
         uses: ./.github/actions/just
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
@@ -78,27 +80,6 @@ jobs:
         run: '"$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba'
       - run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH:$RUNNER_TEMP/mamba/bin" ${{ env.GATE }} platforms
 
-  newest-runtimes:
-    name: the clients on the newest Python and Node.js
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with:
-          persist-credentials: false
-      - name: Install Python and Node.js
-        run: |
-          "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/newest" --override-channels --channel conda-forge python nodejs
-          echo "$RUNNER_TEMP/newest/bin" >>"$GITHUB_PATH"
-      - run: cargo build --bin dynamo-elector
-      - name: Test the clients
-        env:
-          PROGRAM: target/debug/dynamo-elector
-        run: |
-          for suite in decisions/test_decisions test_python test_asyncio test_node; do
-            python3 -B "clients/tests/$suite.py"
-          done
-
   msrv:
     name: minimum supported Rust version
     runs-on: ubuntu-24.04
@@ -120,6 +101,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchain
       - run: cargo build --bin dynamo-elector
       - run: cargo run --example singleton_scheduler
       - run: cargo test
@@ -140,4 +122,5 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - run: rustup update --no-self-update stable
       - run: cargo check --locked --package dynamo-elector --all-features

@@ -27,6 +27,7 @@ jobs:
       - name: Check that the tagged commit is on main
         if: github.event_name == 'push'
         run: git merge-base --is-ancestor HEAD origin/main
+      - uses: ./.github/actions/toolchain
       - uses: ./.github/actions/just
       - name: Check the version, the changelog and the public API
         run: |
@@ -121,6 +122,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - uses: ./.github/actions/toolchain
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           pattern: built-*
@@ -162,10 +164,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchain
-      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
-        with:
-          node-version: 24.24.0 # trusted publishing needs npm 11.5.1
-          package-manager-cache: false
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release

@@ -97,6 +97,7 @@ jobs:
           fetch-depth: 0 # `.ci/released-program` builds an earlier commit
           persist-credentials: false
       - uses: ./.github/actions/toolchain
+      - uses: ./.github/actions/go-and-java
       - uses: ./.github/actions/just
       # Ubuntu 24.04 restricts user namespaces. Chromium's sandbox and the tests as PID 1 need them.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0

@@ -110,7 +110,7 @@ def wait_for(family: socket.AddressFamily, address: str | tuple[str, int]) -> No
 
 
 def main(packages: Path, rounds: int) -> None:
-    ministack = subprocess.check_output([ROOT / ".ci/tool", "ministack", "1.5.33"], text=True).strip()
+    ministack = subprocess.check_output([ROOT / ".ci/tool", "ministack", "1.6.4"], text=True).strip()
     subprocess.run(["sh", "-ec", INSTALL, packages], check=True)
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]

@@ -164,7 +164,8 @@ def after_restart(tool: Callable[[Path, str], list[str]]) -> float:
         victims, crashed = [*descendants(leader.pid), leader.pid], time.time()
         for victim in victims:
             os.kill(victim, signal.SIGSTOP)
-        outlive(victims, lambda: list(map(os.kill, reversed(victims), [signal.SIGKILL] * len(victims))))
+        kills = [signal.SIGKILL] * len(victims)
+        outlive(victims, lambda: list(map(os.kill, reversed(victims), kills, strict=True)))
         restarted = start(stack, [*tool(folder, "a"), *STARTING], cwd=folder)
         wait_until(lambda: len(times(folder / "starts")) > 1)
         # etcdctl would leave its command behind.

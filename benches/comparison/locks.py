@@ -37,7 +37,7 @@ INSTALL = """These programs must be on the PATH. How to get them:
   dynamo-elector: cargo build -p dynamo-elector-cli
   consul, etcd, etcdctl: micromamba create -n locks -c conda-forge consul etcd
   flock: part of util-linux
-  ministack: pip install ministack==1.5.33"""
+  ministack: pip install ministack==1.6.4"""
 EFFECT_PERIOD = 0.02
 TAKEOVER_LIMIT = 75  # Consul's session ends after 30 s, and its lock is free up to 20 s later
 OBSERVED = 30  # after the takeover; a process that still runs then has "no end"

@@ -133,7 +133,7 @@ class Fleet:
         with socket.create_server(("127.0.0.1", 0)) as free:
             address = free.getsockname()
         self.variables |= {"BIND_HOST": address[0], "GATEWAY_PORT": str(address[1]), "SERVICES": "dynamodb"}
-        self.start("store", subprocess.check_output([ROOT / ".ci/tool", "ministack", "1.5.33"], text=True).strip())
+        self.start("store", subprocess.check_output([ROOT / ".ci/tool", "ministack", "1.6.4"], text=True).strip())
         wait_for("MiniStack", lambda: is_listening(address, socket.AF_INET), 90)
         return f"http://{address[0]}:{address[1]}"
 

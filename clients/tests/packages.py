@@ -89,7 +89,7 @@ def check(fleet, folder):
     run(f'node -e "{same}"')
     for file in ["typed.mts", "typed.cts"]:
         (folder / file).write_text(TYPED)
-    types = f"--typeRoots {tsc.parents[1]}/node_modules/@types --types node --lib es2022"
+    types = f"--typeRoots {tsc.parents[1]}/node_modules/@types --types node --lib es2025"
     run(f"{tsc} --noEmit --strict --allowJs --checkJs --module nodenext {types} first.mjs typed.mts typed.cts")
     # This Python has the frameworks. Celery, APScheduler and Django have no types.
     mypy = f"PYTHONPATH=$(echo venv/lib/*/site-packages) {tool('mypy')} --strict --python-executable {sys.executable}"

@@ -450,13 +450,12 @@ class Leaders(WithSidecar):
         for work in [coroutine, generator]:
             self.assertRaisesRegex(TypeError, "AsyncElector", self.elector.lead, "e", work)
 
-    @unittest.skipIf(sys.version_info < (3, 14), "annotations are evaluated when the function is defined")
     def test_annotations_of_the_work_may_be_for_type_checkers_only(self):
         def missing_name(term: Unknown): ...  # noqa: F821
 
         def missing_attribute(term: os.Unknown): ...
 
-        def wrong_operand(term: "Lease" | None): ...  # noqa: F821
+        def wrong_operand(term: "Lease" | None): ...  # noqa: F821, UP037
 
         for work in [missing_name, missing_attribute, wrong_operand]:
             self.elector.lead("e", work).stop()

@@ -249,7 +249,7 @@ class Python(Own, unittest.TestCase):
             with self.subTest(patch):
                 process = self.start(
                     python=f"{patch}elector = Elector()\nlock = elector.lock('k', ttl=3600)\n"
-                    "import warnings; warnings.filterwarnings('ignore', '.*is multi-threaded')\n"  # from Python 3.12 on
+                    "import warnings; warnings.filterwarnings('ignore', '.*is multi-threaded')\n"
                     "if os.fork(): os._exit(0)\n"
                     "with elector.lock('k', wait=20) as again: print(again.fencing_token - lock.fencing_token)"
                 )

@@ -309,12 +309,12 @@ class Release(unittest.TestCase):
         (tools / "rustup").chmod(0o755)
         self.variables |= {"PATH": f"{tools}:{self.variables['PATH']}", "PYTHONPATH": str(tools)}
 
-        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 9, 18)")
+        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 14, 8)")
         refused = self.script(ROOT / "packaging/build")
-        self.fails(refused, "needs Python 3.10 or later")
+        self.fails(refused, "needs Python 3.15 or later")
         self.assertNotIn("the compilation begins", refused.stdout)
 
-        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 10)")
+        (tools / "sitecustomize.py").write_text("import sys; sys.version_info = (3, 15)")
         self.fails(self.script(ROOT / "packaging/build"), "the compilation begins")
 
     def test_version_must_suit_all_registries(self):

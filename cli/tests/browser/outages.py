@@ -54,7 +54,7 @@ class Windows:
         urls = [f"{hosts[number % 2]}/ui/{page.path}" for number, page in enumerate(pages)]
         self.open = [(page, browser.open(url, "window")) for page, url in zip(pages, urls, strict=True)]
 
-    def __enter__(self) -> "Windows":
+    def __enter__(self) -> Windows:
         return self
 
     def __exit__(self, *_: object) -> None:
