@@ -6,6 +6,8 @@
 
 use std::sync::{Arc, Weak};
 
+use tokio::sync::watch;
+
 use super::context::Context;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::random::no_randomness;
@@ -28,18 +30,27 @@ pub(super) fn record_in_background(
     let context = Arc::clone(context);
     let key = key.clone();
     let observer = Arc::downgrade(observer);
+    let first_try = context.unrecorded_terms.subscribe();
 
     tokio::spawn(async move {
         let ended = context.keeper_ended.clone();
         tokio::select! { biased;
             () = ended.cancelled() => {}
-            () = record(&context, &key, &term, &observer) => {}
+            () = record(&context, &key, &term, &observer, first_try) => {}
         }
     });
 }
 
-/// Adds `term` to the history, and retries after transient errors.
-async fn record(context: &Context, key: &Key, term: &PastTerm, observer: &Weak<dyn LeaseObserver>) {
+/// Adds `term` to the history, and retries after transient errors. Drops `first_try` before the first retry, so that a
+/// shutdown does not wait for the retries.
+async fn record(
+    context: &Context,
+    key: &Key,
+    term: &PastTerm,
+    observer: &Weak<dyn LeaseObserver>,
+    first_try: watch::Receiver<()>,
+) {
+    let mut first_try = Some(first_try);
     let lease = context.settings.timing.lease();
     let mut retry = None;
 
@@ -50,6 +61,7 @@ async fn record(context: &Context, key: &Key, term: &PastTerm, observer: &Weak<d
             let _permit = context.term_histories.acquire().await;
             add(context, key, term).await
         };
+        drop(first_try.take());
         let Err(error) = recorded else { return };
 
         let now = context.clock.now();

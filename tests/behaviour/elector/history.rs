@@ -1,5 +1,7 @@
 //! The history of an election: who led in earlier terms, when, and why each term ended.
 
+use std::future::pending;
+
 use aws_sdk_dynamodb::types::AttributeValue;
 use dynamo_elector::testing::{Call, Fault};
 use dynamo_elector::{Elector, EndReason, ErrorKind, Leadership, LockClient, PastTerm};
@@ -7,7 +9,7 @@ use futures::StreamExt;
 use tokio::time::Instant;
 
 use crate::checks::{assert_in_range, assert_pending_for, assert_valid, case, wait_at_most, wait_for};
-use crate::fixture::{admin, candidate, fence_record, lock_user};
+use crate::fixture::{TestClient, admin, candidate, fence_record, lock_user};
 use crate::support::{cut, key_of, kind, millis, put, raw, record, refusal, since, sleep, slow, text};
 use crate::telemetry::documented::traced::Traced;
 
@@ -170,6 +172,73 @@ async fn repeated_and_late_writes_add_no_second_entry() {
     assert_eq!(fencing_tokens, [Some(1), Some(2), Some(3)], "each ended term must be listed once, in order");
     let late_writes = since(&one.faults, requests_before).into_iter().filter(is_history_write).count();
     assert_eq!(late_writes, 2, "the delayed write must be refused and then repeated once");
+}
+
+/// The calls after which a program usually ends its process.
+#[derive(Debug, Clone, Copy)]
+enum LastCall {
+    ElectorShutdown,
+    ClientShutdown,
+    Run,
+    RunUntil,
+    Join,
+}
+
+const LAST_CALLS: [LastCall; 5] =
+    [LastCall::ElectorShutdown, LastCall::ClientShutdown, LastCall::Run, LastCall::RunUntil, LastCall::Join];
+
+/// Wins a term, stops immediately, and sends no further request.
+async fn lead_and_exit(locks: &TestClient, last_call: LastCall) {
+    let elector = Elector::builder(locks, "job").stop_after_success(true).build().unwrap();
+    match last_call {
+        LastCall::ElectorShutdown => {
+            drop(elector.campaign().await.unwrap());
+            elector.shutdown().await;
+        }
+        LastCall::ClientShutdown => {
+            drop(elector.campaign().await.unwrap());
+            locks.shutdown().await;
+        }
+        LastCall::Run => elector.run(async |_| Ok(())).await.unwrap(),
+        LastCall::RunUntil => drop(elector.run_until(pending::<()>(), async |_| Ok(())).await.unwrap()),
+        LastCall::Join => elector.run_in_background(|_| async { Ok(()) }).unwrap().join().await.unwrap(),
+    }
+    cut(&locks.faults);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_stops_immediately_records_the_previous_term() {
+    for last_call in LAST_CALLS {
+        for delay in [5, 40, 100] {
+            let _case = case!(last_call, delay);
+            let [one, two] = candidate().pair().await;
+            lead(&one).await;
+            two.faults.set(move |_| slow(delay, delay));
+
+            lead_and_exit(&two, last_call).await;
+
+            let owners: Vec<_> = history(&one).await.into_iter().map(|term| term.owner).collect();
+            assert_eq!(owners, ["node-1", "node-2"]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_history_delays_a_stop_by_half_a_second_at_most() {
+    let throttled = || refusal("ThrottlingException", "too many requests");
+    for last_call in LAST_CALLS {
+        for (fault, longest) in [(Fault::LoseRequest, 550), (throttled(), 550), (access_denied(), 50)] {
+            let _case = case!(last_call, fault);
+            let [one, two] = candidate().pair().await;
+            lead(&one).await;
+            two.faults.set(move |call| if is_history_request(call) { fault.clone() } else { Fault::Deliver });
+            let began = Instant::now();
+
+            lead_and_exit(&two, last_call).await;
+
+            assert_in_range("the time from the campaign to the exit", began.elapsed(), ..millis(longest));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
