@@ -20,14 +20,15 @@ const ZOMBIE: char = 'Z';
 pub fn built_program() -> PathBuf {
     const VARIABLE: &str = "CARGO_BIN_EXE_dynamo-elector";
 
-    // Cargo sets the variable when it runs a test. Otherwise, the program is beside the test's folder `deps/`.
-    let path = match std::env::var_os(VARIABLE) {
-        Some(path) => PathBuf::from(path),
-        None => std::env::current_exe().unwrap().parent().unwrap().with_file_name("dynamo-elector"),
-    };
+    if let Some(path) = std::env::var_os(VARIABLE) {
+        return PathBuf::from(path);
+    }
 
-    assert!(path.exists(), "there is no program at {}: set {VARIABLE}", path.display());
-    path
+    // Some shells, and so `.cargo/runner`, drop a variable with a hyphen in its name. The program is in the folder of the
+    // profile, and the test is somewhere below that folder.
+    let test = std::env::current_exe().unwrap();
+    let program = test.ancestors().map(|folder| folder.join("dynamo-elector")).find(|path| path.is_file());
+    program.unwrap_or_else(|| panic!("there is no program in a folder above {}: set {VARIABLE}", test.display()))
 }
 
 /// Builds a `dynamo-elector` command that inherits no AWS or `DYNAMO_ELECTOR_` settings from this machine.
