@@ -3,6 +3,9 @@ updates:
   - package-ecosystem: cargo
     directory: /
     schedule: { interval: weekly }
+    ignore:
+      - dependency-name: parking_lot # Cargo.toml has the reason
+        versions: [">=0.13"]
     groups:
       cargo: { patterns: ["*"] }
   - package-ecosystem: docker
