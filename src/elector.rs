@@ -115,7 +115,7 @@ struct Inner {
     /// Whether a background task runs the terms of this elector.
     is_serving: watch::Sender<bool>,
     listener: LeaderListener,
-    last_work: LastWorkSet,
+    last_work: Arc<LastWorkSet>,
     /// Cancelled when this elector begins to shut down, or stops by itself.
     closing: CancellationToken,
     /// Ends the task of `shutdown_on_signal`. Cancelled with `closing`, and also when the last `Elector` handle is

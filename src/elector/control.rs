@@ -108,13 +108,8 @@ impl Elector {
 
         self.inner.publisher.publish_stop(StopReason::ShutDown);
         let listener_ended = self.inner.listener.join(self.inner.settings.drain_timeout, &self.inner.locks);
-        futures::future::join(listener_ended, self.finish_last_work()).await;
+        futures::future::join(listener_ended, self.inner.last_work.finish()).await;
         self.inner.locks.recorded().await;
-    }
-
-    /// Waits for the work in the background that an exit of the process would lose.
-    pub(super) async fn finish_last_work(&self) {
-        futures::future::join(self.inner.last_work.finish(), self.inner.locks.terms_recorded()).await;
     }
 
     /// Makes [`shutdown`](Self::shutdown), [`run`](Self::run) and [`join`](super::ServiceHandle::join) wait for `work`,

@@ -5,10 +5,19 @@ use std::sync::{Arc, Weak};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
+use crate::wake::Completion;
+
 /// Work that needs no lease, such as the alerts of a schedule.
 pub(crate) trait LastWork: Send + Sync {
     /// Waits for the work, and limits that wait. May be called repeatedly, and outside of a tokio runtime.
     fn finish(self: Arc<Self>) -> BoxFuture<'static, ()>;
+}
+
+/// For work that limits its own time.
+impl LastWork for Completion {
+    fn finish(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.wait().await })
+    }
 }
 
 /// The references are weak, because work that is in progress keeps itself alive.
@@ -16,7 +25,6 @@ pub(crate) trait LastWork: Send + Sync {
 pub(crate) struct LastWorkSet(Mutex<Vec<Weak<dyn LastWork>>>);
 
 impl LastWorkSet {
-    #[cfg(feature = "schedule")]
     pub(crate) fn add(&self, work: Weak<dyn LastWork>) {
         let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);

@@ -11,6 +11,7 @@ use super::context::ClientSettings;
 use super::crash_file::ReleaseFiles;
 use super::event::{LeaseObserver, NoopObserver};
 use super::fencing::FencingTokens;
+use super::last_work::LastWorkSet;
 use super::registry::HeldLease;
 use super::watchdog::Watchdog;
 use crate::error::Error;
@@ -126,6 +127,8 @@ pub(crate) struct ElectionRequest {
     pub(crate) on_drain_timeout: OnDrainTimeout,
     /// Cancelled when the request is withdrawn, even if a caller still waits for the reply.
     pub(crate) given_up: CancellationToken,
+    /// What a stop of the elector waits for.
+    pub(crate) last_work: Arc<LastWorkSet>,
     /// Dropped when nothing of this request is left: no claim in flight, no lease, no release.
     pub(crate) _over: Option<CompletionGuard>,
 }
@@ -158,6 +161,7 @@ impl ElectionRequest {
             claim_backoff: ClaimBackoff::default(),
             on_drain_timeout: OnDrainTimeout::LetExpire,
             given_up: CancellationToken::new(),
+            last_work: Arc::default(),
             _over: None,
         }
     }

@@ -4,53 +4,59 @@
 //! No decision depends on the history. A leader leaves an unreadable or newer item unchanged. If the leader is killed
 //! before its write, the term before its own is missing.
 
+use std::future::pending;
 use std::sync::{Arc, Weak};
-
-use tokio::sync::watch;
+use std::time::Duration;
 
 use super::context::Context;
 use super::event::{LeaseEvent, LeaseObserver};
 use super::random::no_randomness;
+use super::request::AcquireRequest;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{Backoff, Consistency, Retry};
 use crate::store::{Key, PastTerm};
+use crate::wake::Completion;
 
 /// For how many leases after its first failure a leader tries to record a term. After a longer outage, that term is
 /// missing from the history.
 const PATIENCE_IN_LEASES: u32 = 3;
 
+/// For how long after the takeover a stop waits for the entry, because the process may exit afterwards. No decision
+/// depends on the history, so a slow table must not use up the grace period of the process.
+const STOP_PATIENCE: Duration = Duration::from_millis(500);
+
 /// Records a term that has ended, in the background and with the lowest urgency. If all tries fail, only the last
 /// failure is reported.
-pub(super) fn record_in_background(
-    context: &Arc<Context>,
-    key: &Key,
-    term: PastTerm,
-    observer: &Arc<dyn LeaseObserver>,
-) {
+pub(super) fn record_in_background(context: &Arc<Context>, request: &AcquireRequest, term: PastTerm) {
     let context = Arc::clone(context);
-    let key = key.clone();
-    let observer = Arc::downgrade(observer);
-    let first_try = context.unrecorded_terms.subscribe();
+    let key = request.key.clone();
+    let observer = Arc::downgrade(&request.observer);
+
+    let may_stop = Arc::new(Completion::default());
+    let stop_delay = may_stop.when_dropped();
+    let stop_deadline = context.clock.now().after(STOP_PATIENCE);
+    context.last_work.add(Arc::<Completion>::downgrade(&may_stop));
+    if let Some(election) = request.election() {
+        election.last_work.add(Arc::<Completion>::downgrade(&may_stop));
+    }
 
     tokio::spawn(async move {
-        let ended = context.keeper_ended.clone();
+        let limit_stop_delay = async {
+            context.clock.sleep_until(stop_deadline).await;
+            drop((stop_delay, may_stop));
+            pending::<()>().await;
+        };
+
         tokio::select! { biased;
-            () = ended.cancelled() => {}
-            () = record(&context, &key, &term, &observer, first_try) => {}
+            () = context.keeper_ended.cancelled() => {}
+            () = record(&context, &key, &term, &observer) => {}
+            () = limit_stop_delay => {}
         }
     });
 }
 
-/// Adds `term` to the history, and retries after transient errors. Drops `first_try` before the first retry, so that a
-/// shutdown does not wait for the retries.
-async fn record(
-    context: &Context,
-    key: &Key,
-    term: &PastTerm,
-    observer: &Weak<dyn LeaseObserver>,
-    first_try: watch::Receiver<()>,
-) {
-    let mut first_try = Some(first_try);
+/// Adds `term` to the history, and retries after transient errors.
+async fn record(context: &Context, key: &Key, term: &PastTerm, observer: &Weak<dyn LeaseObserver>) {
     let lease = context.settings.timing.lease();
     let mut retry = None;
 
@@ -61,7 +67,6 @@ async fn record(
             let _permit = context.term_histories.acquire().await;
             add(context, key, term).await
         };
-        drop(first_try.take());
         let Err(error) = recorded else { return };
 
         let now = context.clock.now();

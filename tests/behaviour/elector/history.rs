@@ -182,10 +182,18 @@ enum LastCall {
     Run,
     RunUntil,
     Join,
+    /// One way to stop after the other.
+    Several,
 }
 
-const LAST_CALLS: [LastCall; 5] =
-    [LastCall::ElectorShutdown, LastCall::ClientShutdown, LastCall::Run, LastCall::RunUntil, LastCall::Join];
+const LAST_CALLS: [LastCall; 6] = [
+    LastCall::ElectorShutdown,
+    LastCall::ClientShutdown,
+    LastCall::Run,
+    LastCall::RunUntil,
+    LastCall::Join,
+    LastCall::Several,
+];
 
 /// Wins a term, stops immediately, and sends no further request.
 async fn lead_and_exit(locks: &TestClient, last_call: LastCall) {
@@ -202,6 +210,11 @@ async fn lead_and_exit(locks: &TestClient, last_call: LastCall) {
         LastCall::Run => elector.run(async |_| Ok(())).await.unwrap(),
         LastCall::RunUntil => drop(elector.run_until(pending::<()>(), async |_| Ok(())).await.unwrap()),
         LastCall::Join => elector.run_in_background(|_| async { Ok(()) }).unwrap().join().await.unwrap(),
+        LastCall::Several => {
+            elector.run(async |_| Ok(())).await.unwrap();
+            elector.shutdown().await;
+            locks.shutdown().await;
+        }
     }
     cut(&locks.faults);
 }
@@ -239,6 +252,20 @@ async fn failing_history_delays_a_stop_by_half_a_second_at_most() {
             assert_in_range("the time from the campaign to the exit", began.elapsed(), ..millis(longest));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_does_not_wait_for_the_history_of_another_election() {
+    let [one, two] = candidate().pair().await;
+    lead(&one).await;
+    two.faults.set(|call| if is_history_request(call) { Fault::LoseRequest } else { Fault::Deliver });
+    let _leadership = campaign(&two).await;
+    let other = Elector::builder(&two, "other").build().unwrap();
+    let began = Instant::now();
+
+    other.shutdown().await;
+
+    assert_in_range("the time of the shutdown", began.elapsed(), ..millis(50));
 }
 
 #[tokio::test(start_paused = true)]
