@@ -47,7 +47,7 @@ jobs:
           fetch-depth: 0 # `.ci/released-program` builds an earlier commit
           persist-credentials: false
       - uses: ./.github/actions/toolchain
-      - if: matrix.group == 'integration'
+      - if: matrix.group == 'integration' || matrix.group == 'lint'
         uses: ./.github/actions/go-and-java
       - if: inputs.deep
         uses: ./.github/actions/just

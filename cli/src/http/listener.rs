@@ -118,7 +118,7 @@ impl Listener {
     pub(super) fn bind_private() -> io::Result<(Self, PathBuf)> {
         let name = format!("dynamo-elector-{}", uuid::Uuid::new_v4().simple());
         let path = if cfg!(target_os = "linux") {
-            // The name is padded to the full length of a socket address, because Node.js 20 pads a shorter name with
+            // The name is padded to the full length of a socket address, because some clients pad a shorter name with
             // zeros and would connect to a different socket.
             format!("\0{name:-<107}").into()
         } else {
