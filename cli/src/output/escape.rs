@@ -35,6 +35,22 @@ pub(crate) fn without_session_token(message: &str) -> String {
     }
 }
 
+/// Removes only the value of each such header, so that a whole line of the log stays valid JSON and keeps its end.
+pub(super) fn mask_session_tokens(line: &str) -> String {
+    const HEADER: &str = "x-amz-security-token:";
+    let is_of_token = |c: char| c.is_ascii_alphanumeric() || "+/=%._-".contains(c);
+
+    let mut masked = String::with_capacity(line.len());
+    let mut rest = line;
+    while let Some(start) = rest.to_ascii_lowercase().find(HEADER) {
+        let (before_token, from_token) = rest.split_at(start + HEADER.len());
+        masked.push_str(before_token);
+        masked.push('…');
+        rest = from_token.trim_start_matches(' ').trim_start_matches(is_of_token);
+    }
+    masked + rest
+}
+
 /// Removes the user and the password from a URL, which may be malformed.
 pub(crate) fn without_password(url: &str) -> String {
     let Some((before, host)) = url.rsplit_once('@') else { return url.to_owned() };
@@ -70,6 +86,13 @@ mod tests {
     use super::*;
 
     const HOSTILE: &str = "a\u{1b}[2J\r\n\u{9b}31m\u{202e}\u{7f}ü";
+
+    #[test]
+    fn each_session_token_is_masked_and_the_rest_of_the_line_stays() {
+        let line = r#"{"e":"ü x-amz-security-token:Ab+/9==\nx-amz-security-token;x X-Amz-Security-Token: Cd"}"#;
+        let masked = r#"{"e":"ü x-amz-security-token:…\nx-amz-security-token;x X-Amz-Security-Token:…"}"#;
+        assert_eq!(mask_session_tokens(line), masked);
+    }
 
     #[test]
     fn control_characters_and_bidi_overrides_are_escaped() {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::escape::mask_session_tokens;
 use super::journald;
 use super::library_phrases::replace_library_phrases;
 use super::log_options::LogFormat;
@@ -157,14 +158,16 @@ impl MakeWriter<'_> for LogWriter {
 impl Write for LogWriter {
     /// Queues one log line. The subscriber passes each line in a single call.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        let text = match (LogFormat::chosen(), str::from_utf8(line)) {
+        // The AWS SDK logs the refusals of STS as they are.
+        let text = mask_session_tokens(&String::from_utf8_lossy(line));
+        let text = match LogFormat::chosen() {
             // The JSON log has the library's events verbatim, so their advice is reworded here. Replacing text in the
             // serialized line is safe, because none of the phrases has a character that JSON escapes.
-            (LogFormat::Json, Ok(line)) => replace_library_phrases(line).into_bytes(),
-            _ => line.to_vec(),
+            LogFormat::Json => replace_library_phrases(&text),
+            LogFormat::Text => text,
         };
 
-        queue_line(self.level, [journald::priority_prefix(self.level).as_bytes(), &text].concat());
+        queue_line(self.level, [journald::priority_prefix(self.level).as_bytes(), text.as_bytes()].concat());
         Ok(line.len())
     }
 

@@ -66,7 +66,7 @@ fn refusal_of_sts_is_reported_without_the_session_token() {
         std::future::ready(Response::new(403, format!("<ErrorResponse>{error}</ErrorResponse>")))
     });
 
-    for command in ["list", "doctor", "lock k -- true"] {
+    for command in ["list", "doctor", "lock k -- true", "lock k -vv -- true", "lock k --log-format json -- true"] {
         let _case = case!(command);
 
         let done = aws.run(&format!("AWS_ENDPOINT_URL_STS={} --profile role {command}", sts.url()));
