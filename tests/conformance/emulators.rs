@@ -3,10 +3,7 @@
 //! This crate sends no such request, and so does not rely on DynamoDB's response. `.ci/conformance aws` leaves these
 //! tests out by the prefix `emulator_`.
 
-use aws_sdk_dynamodb::error::ProvideErrorMetadata;
-
 use super::engine::Engine;
-use super::quirks::Quirk;
 use super::table::{Change, assert_rejected, s};
 use super::tables::assert_key_is_rejected;
 use super::writes::write_if;
@@ -24,10 +21,7 @@ pub(super) async fn emulator_rejects_invalid_expressions(engine: &Engine) {
     table.put(&[("key", s("job")), ("recordVersionNumber", s("v1"))]).await;
     let applicable = write_if("#version IN (:known0)", &["v1"]);
     let overlapping = Change { update: "SET #version = :version REMOVE #version", ..applicable };
-    let refused = table.update("job", &overlapping).send().await;
-    let code = refused.as_ref().err().and_then(ProvideErrorMetadata::code);
-    let expected = (!engine.has(Quirk::OverlapIsNotRefused)).then_some("ValidationException");
-    assert_eq!(code, expected, "one attribute set and removed: {refused:?}");
+    assert_rejected(table.update("job", &overlapping).send().await, "ValidationException");
 }
 
 pub(super) async fn emulator_rejects_empty_and_overlong_keys(engine: &Engine) {

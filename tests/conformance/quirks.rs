@@ -39,18 +39,12 @@ impl Kind {
 pub(super) enum Quirk {
     /// `ListTagsOfResource` is not supported: tags are accepted but cannot be read. This crate does not read them.
     TagsAreNotListed,
-    /// A read costs one unit whatever the item's size. Don't measure the costs of large records on such an emulator.
-    LargeReadsCostOneUnit,
-    /// An expression may set and remove the same attribute, without a ValidationException. This crate sends no such
-    /// expression.
-    OverlapIsNotRefused,
 }
 
 impl Quirk {
     pub(super) const fn engines(self) -> &'static [Kind] {
         match self {
             Self::TagsAreNotListed => &[Kind::Embedded, Kind::Http, Kind::Distant],
-            Self::LargeReadsCostOneUnit | Self::OverlapIsNotRefused => &[Kind::Ministack],
         }
     }
 }

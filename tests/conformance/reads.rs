@@ -5,7 +5,6 @@ use aws_sdk_dynamodb::types::ConsumedCapacity;
 use dynamo_elector_rig::checks::{assert_in_range, case};
 
 use super::engine::{Engine, eventually};
-use super::quirks::Quirk;
 use super::table::{Change, Item, Table, b, item, n, record, s};
 
 fn units(consumed: Option<&ConsumedCapacity>) -> f64 {
@@ -70,9 +69,8 @@ pub(super) async fn read_cost_depends_on_size_and_consistency(engine: &Engine) {
     let table = engine.table().await;
     table.put(&[("key", s("small"))]).await;
     table.put(&[("key", s("large")), ("data", b(&[7; 9 * 1024]))]).await;
-    let large_units = if engine.has(Quirk::LargeReadsCostOneUnit) { 1.0 } else { 3.0 };
 
-    for (key, expected) in [("small", 1.0), ("absent", 1.0), ("large", large_units)] {
+    for (key, expected) in [("small", 1.0), ("absent", 1.0), ("large", 3.0)] {
         let _case = case!(key);
         let get = table.get(&[("key", s(key))]);
         let strong = get.clone().consistent_read(true).send().await.unwrap();
@@ -92,7 +90,7 @@ pub(super) async fn listing_cost_depends_on_total_size(engine: &Engine) {
     for part in ["a", "b", "c", "d", "e"] {
         table.put(&[("key", s("job")), ("part", s(part)), ("data", b(&[7; 2 * 1024]))]).await;
     }
-    let expected = if engine.has(Quirk::LargeReadsCostOneUnit) { 1.0 } else { 3.0 };
+    let expected = 3.0;
 
     let query = table.query("job").send().await.unwrap();
     assert_units(query.consumed_capacity(), expected, "a Query of 10 KiB");

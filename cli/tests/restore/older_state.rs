@@ -176,6 +176,7 @@ fn tokens_rise_with_each_restore_of_one_backup() {
     let restore = || {
         site.paste("aws dynamodb delete-table --table-name locks-2 || true").ok();
         site.paste(&block("restore-table-from-backup")).ok();
+        site.paste("aws dynamodb wait table-exists --table-name locks-2").ok();
     };
 
     assert_tokens_rise_with_each_restore(&site, &block("create-backup"), restore, &block("ADD fencingToken"));
