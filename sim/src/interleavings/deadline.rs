@@ -7,7 +7,9 @@ mod shared;
 #[cfg(feature = "mutants")]
 include!(concat!(env!("OUT_DIR"), "/shared.rs"));
 
-use loom::sync::Arc;
+// After a mutant has failed a model, its threads are dropped outside of loom, where loom's own `Arc` would panic.
+use std::sync::Arc;
+
 use loom::sync::atomic::{AtomicBool, Ordering};
 use loom::thread;
 
