@@ -3,7 +3,9 @@
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use dynamo_elector_rig::cli::{Arguments, Place, Running, TIMING, children, exit, wait_for, wait_until, without_root};
+use dynamo_elector_rig::cli::{
+    Arguments, COPY_LIBRARIES, Place, Running, TIMING, children, exit, wait_for, wait_until, without_root,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::run_script;
@@ -34,7 +36,7 @@ impl Image {
         let image = Self { place: Place::new(), root };
         image.place.install();
         if root != Root::Host {
-            image.build("mkdir proc bin && cp -L --parents $(ldd program | grep -o '/[^ ]*') .");
+            image.build(&format!("{COPY_LIBRARIES} mkdir proc bin && copy_libraries program ."));
         }
         if root == Root::Busybox {
             image.build("cp /bin/busybox bin");

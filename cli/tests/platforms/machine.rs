@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use dynamo_elector_rig::checks::assert_contains;
-use dynamo_elector_rig::cli::{Done, Running, built_program, finish};
+use dynamo_elector_rig::cli::{COPY_LIBRARIES, Done, Running, built_program, finish};
 use rustix::process::Signal;
 
 use crate::{repository, script, wait_until};
@@ -31,9 +31,9 @@ const KERNEL_SETTINGS: [&str; 12] = [
 /// Copies the program `$0` and the files of the tests into the machine whose PID 1 has the process id `$1`.
 const COPY_FILES: &str = r#"
     files="$(mktemp -d)"; trap 'rm -r "$files"' EXIT
-    mkdir -p "$files"/usr/local/bin "$files/repository" "$files/libraries"
+    mkdir -p "$files"/usr/local/bin "$files/repository"
     strip -o "$files/usr/local/bin/dynamo-elector" "$0"
-    ldd "$0" | grep -o '/[^ ]*' | xargs cp --dereference --parents -t "$files/libraries"
+    copy_libraries "$0" "$files/libraries"
     cp -r --parents packaging docs/deploy.md LICENSE-* "$files/repository"
     cp -r cli/tests/platforms/app cli/tests/platforms/scripts "$files"
     tar -C "$files" --owner=0 --group=0 --mode=go=rX -c . | nsenter --target "$1" --all tar -C / -x"#;
@@ -76,7 +76,8 @@ impl Machine {
         let machine = Self::boot_empty(name, Stdio::piped());
 
         let mut copy = Command::new("sh");
-        copy.args(["-ec", COPY_FILES]).arg(built_program()).arg(&machine.init_pid).current_dir(repository());
+        copy.arg("-ec").arg([COPY_LIBRARIES, COPY_FILES].concat());
+        copy.arg(built_program()).arg(&machine.init_pid).current_dir(repository());
         finish(copy).ok();
         machine
     }

@@ -23,8 +23,8 @@ pub use http::{Event, Response, Server};
 pub use journal::{Effect, WORKER};
 pub use place::{Arguments, Place, TIMING};
 pub use process::{
-    Running, TREE, built_program, children, copy_environment, descendants, guard_of, outlive, program, tree_of,
-    wait_for, wait_until, without_root,
+    COPY_LIBRARIES, Running, TREE, built_program, children, copy_environment, descendants, guard_of, outlive, program,
+    tree_of, wait_for, wait_until, without_root,
 };
 pub use remote::{Fate, Remote};
 pub use serving::Serving;

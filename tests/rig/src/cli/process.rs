@@ -31,6 +31,16 @@ pub fn built_program() -> PathBuf {
     program.unwrap_or_else(|| panic!("there is no program in a folder above {}: set {VARIABLE}", test.display()))
 }
 
+/// Defines the shell function `copy_libraries PROGRAM ROOT`, which lets a program run in an otherwise empty root directory.
+/// The libraries go into `/lib`, because the loader finds the host's other folders only through its cache.
+pub const COPY_LIBRARIES: &str = r#"
+    copy_libraries() {
+        mkdir -p "$2/lib"
+        ldd "$1" | awk '$2 == "=>" { print $3 }' | xargs cp --dereference -t "$2/lib"
+        ldd "$1" | awk '$1 ~ "^/" { print $1 }' | xargs cp --dereference --parents -t "$2"
+    }
+"#;
+
 /// Builds a `dynamo-elector` command that inherits no AWS or `DYNAMO_ELECTOR_` settings from this machine.
 pub fn program() -> Command {
     program_at(&built_program())
