@@ -78,6 +78,17 @@ def target_stays(setup: Setup, url: str, link: str, change: Callable[[], object]
         assert before and after == before, f"{before} has turned into {after}"
 
 
+def content_stays_when_the_page_goes_live(setup: Setup, url: str) -> None:
+    top_with_status = """document.getElementById("live").textContent = arguments[0];
+        return document.querySelector("main").getBoundingClientRect().top"""
+    with window(setup, url) as tab:
+        wait_for("the stream", lambda: setup.browser.text(tab, "#live") == "Live")
+        for width in 360, 390, 600, 1200:
+            setup.browser.look(width, 800, "light")
+            tops = [setup.browser.run(tab, top_with_status, status) for status in ("Read at 08:00:00 UTC", "Live")]
+            assert tops[0] == tops[1], f"at {width} px, the content moves from {tops[0]} to {tops[1]}"
+
+
 def fits_a_phone(setup: Setup, url: str) -> None:
     with window(setup, url) as tab:
         setup.browser.look(390, 800, "light")
@@ -121,6 +132,7 @@ def main() -> None:
         cases.run("typing in the jobs", typed_text_stays, setup, jobs, "search")
         cases.run("typing in a group", typed_text_stays, setup, f"{ui}shards?name=orders", "shard")
 
+        cases.run("a page goes live", content_stays_when_the_page_goes_live, setup, jobs)
         for job, has_mouse in ("service-1", True), ("service-2", False):
             name = f"aim at a job's button with a {'mouse' if has_mouse else 'finger'}"
             cases.run(name, target_stays, setup, f"{ui}job?name=nightly&job={job}", "a[href*='do=trigger']",
