@@ -10,6 +10,7 @@ It needs Linux, bash, openssl, etcd and ministack: see locks.py. TRIALS sets the
 """
 
 import asyncio
+import ctypes
 import math
 import os
 import random
@@ -31,6 +32,8 @@ from locks import free_port, start
 
 TRIALS = int(os.environ.get("TRIALS", 20))
 SHARDS = 100
+LIBC = ctypes.CDLL(None, use_errno=True)
+SYS_PIDFD_OPEN = 434  # on x86-64 and arm64
 # Notes the time each 20 ms, without a further process. So does a daemon in another session.
 ACT = "exec 9<> <(:); while :; do echo $EPOCHREALTIME >> acts; read -t 0.02 -u 9; done"
 ACTING = ["bash", "-c", 'setsid bash -c "$0" & eval "$0"', ACT]
@@ -57,9 +60,18 @@ def descendants(pid: int) -> list[int]:
     return [below for child in children(pid) for below in [child, *descendants(child)]]
 
 
+def pidfd_open(pid: int) -> int:
+    """Not `os.pidfd_open`, which a Python lacks if it was built with the headers of an old kernel."""
+    handle: int = LIBC.syscall(SYS_PIDFD_OPEN, pid, 0)
+    if handle < 0:
+        error = ctypes.get_errno()
+        raise OSError(error, os.strerror(error))
+    return handle
+
+
 def outlive(pids: list[int], end: Callable[[], object]) -> float:
     """Calls `end`, and returns the seconds until all of these processes are dead."""
-    handles, began = [os.pidfd_open(pid) for pid in pids], time.monotonic()
+    handles, began = [pidfd_open(pid) for pid in pids], time.monotonic()
     end()
     for handle in handles:
         poll = select.poll()
