@@ -1,7 +1,7 @@
 """Measures lateness and memory of `dynamo-elector cron` beside supercronic.
 
 cron.py [PROGRAM [SUPERCRONIC [BASELINE]]] takes about nine minutes, and prints a table in Markdown. The first two are
-found in PATH by default; `go install github.com/aptible/supercronic@v0.2.48` builds the peer. BASELINE is another build
+found in PATH by default; `go install github.com/aptible/supercronic@v0.2.49` builds the peer. BASELINE is another build
 of the program, which is measured in the same run. The table is a file.
 """
 import math
