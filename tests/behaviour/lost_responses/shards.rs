@@ -5,19 +5,72 @@
 use std::cell::RefCell;
 
 use dynamo_elector::shards::{Checkpoint, Shard, ShardAdmin, Shards, ShardsBuilder};
+use dynamo_elector::testing::Fault;
 use dynamo_elector::{Embedded, Error, FencingTokens, LockClient};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use self::Action::*;
 use super::{Row, Subject, assert_rows, call, clients, debug};
-use crate::checks::assert_in_range;
+use crate::checks::{assert_in_range, case, is_read};
 use crate::fixture::{TestClient, admin};
 use crate::support::{millis, number, raw, restore, sleep, within};
 
 #[test]
 fn calls_store_and_return_as_listed() {
     assert_rows::<Group>(rows());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_is_its_own_if_its_retries_are_throttled() {
+    for has_member in [false, true] {
+        for first_write in [Fault::LoseResponse, Fault::LoseRequest] {
+            for throttled_ms in (500..10_000).step_by(900) {
+                let _case = case!(has_member, first_write, throttled_ms);
+                let (group, [alice, bob]) = Group::set_up(TryPause).await;
+                if has_member {
+                    group.perform(&bob, Join).await.unwrap();
+                }
+                throttle_writes_after(&alice, first_write.clone(), throttled_ms);
+
+                assert_eq!(group.perform(&alice, TryPause).await.unwrap(), "[]");
+                assert!(group.stored(&bob).await.starts_with("0 paused"));
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_pause_does_not_claim_that_of_another_operator() {
+    for delay_ms in (1..5_000).step_by(450) {
+        let _case = case!(delay_ms);
+        let (group, [alice, bob]) = Group::set_up(TryPause).await;
+        throttle_writes_after(&alice, Fault::Throttle, 6_000);
+        let later_pause = async {
+            sleep(delay_ms).await;
+            group.perform(&bob, TryPause).await
+        };
+
+        let (of_alice, of_bob) = tokio::join!(group.perform(&alice, TryPause), later_pause);
+
+        assert_eq!(of_alice.unwrap(), r#"["0"]"#);
+        assert_eq!(of_bob.unwrap(), "[]");
+    }
+}
+
+/// The client's next write meets `first_write`, and its later ones are throttled for `throttled_ms` from now.
+fn throttle_writes_after(client: &TestClient, first_write: Fault, throttled_ms: u64) {
+    let throttled_until = Instant::now() + millis(throttled_ms);
+    let mut first_write = Some(first_write);
+
+    client.faults.set(move |request| {
+        if is_read(request) {
+            return Fault::Deliver;
+        }
+        let later_write = if Instant::now() < throttled_until { Fault::Throttle } else { Fault::Deliver };
+        first_write.take().unwrap_or(later_write)
+    });
 }
 
 fn rows() -> Vec<Row<Action>> {
@@ -47,6 +100,7 @@ fn changes_of_the_map() -> Vec<Row<Action>> {
         call(Pause).meanwhile(&[Resume]).returns("()").stores("0 paused"),
         call(TryPause).returns("[]").stores("0 paused"),
         call(TryPause).meanwhile(&[Add]).returns("[]").stores("0 paused, 1 unowned"),
+        call(TryPause).meanwhile(&[Add, PauseAdded]).returns(r#"["0"]"#).stores("0 paused, 1 paused"),
         call(Resume).after(&[Pause]).returns("()").stores("0 unowned"),
         call(Resume).after(&[Pause]).meanwhile(&[Pause]).returns("()").stores("0 unowned"),
         call(SetCount(2)).returns("()").stores("0 unowned, 1 unowned"),
@@ -84,7 +138,8 @@ fn checkpoints() -> Vec<Row<Action>> {
     ]
 }
 
-/// `Add` and `Remove` concern the shard `1`, `Drain` and `Undrain` the member `alice`, and the others the shard `0`.
+/// `Add`, `PauseAdded` and `Remove` concern the shard `1`, `Drain` and `Undrain` the member `alice`, and the others the
+/// shard `0`.
 #[derive(Debug, Clone, Copy)]
 enum Action {
     /// Runs a member, and waits until it has started a shard.
@@ -96,6 +151,7 @@ enum Action {
     MarkAndRemove,
     Pause,
     TryPause,
+    PauseAdded,
     Resume,
     SetCount(u32),
     Drain,
@@ -164,6 +220,7 @@ impl Subject for Group {
             Remove | MarkAndRemove => admin.remove(["1"]).await.map(debug),
             Pause => admin.pause(["0"]).await.map(debug),
             TryPause => admin.try_pause(["0"]).await.map(debug),
+            PauseAdded => admin.pause(["1"]).await.map(debug),
             Resume => admin.resume(["0"]).await.map(debug),
             SetCount(count) => admin.set_count(count).await.map(debug),
             Drain => admin.drain("alice").await.map(debug),
