@@ -102,8 +102,12 @@ async fn run_row<S: Subject>(row: &Row<S::Action>) -> (String, String) {
     };
     let result = lose_response(&alice, S::key(row.call), subject.perform(&alice, row.call), meanwhile).await;
 
-    let returned = result.unwrap_or_else(|error| format!("Err({:?})", error.kind()));
-    (returned, subject.stored(&bob).await)
+    (describe_result(result), subject.stored(&bob).await)
+}
+
+/// Describes a call's value, or the kind of its error.
+fn describe_result(result: Result<String, Error>) -> String {
+    result.unwrap_or_else(|error| format!("Err({:?})", error.kind()))
 }
 
 /// Awaits `call`, and loses the response to the first write of `client` to the record `key`. Then runs `meanwhile`. No

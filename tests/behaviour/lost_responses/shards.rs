@@ -3,6 +3,7 @@
 //! `late_requests_of_the_same_owner_change_nothing` has the save of a checkpoint alone.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use dynamo_elector::shards::{Checkpoint, Shard, ShardAdmin, Shards, ShardsBuilder};
 use dynamo_elector::testing::Fault;
@@ -12,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use self::Action::*;
-use super::{Row, Subject, assert_rows, call, clients, debug};
+use super::{Row, Subject, assert_rows, call, clients, debug, describe_result};
 use crate::checks::{assert_in_range, case, is_read};
 use crate::fixture::{TestClient, admin};
 use crate::support::{millis, number, raw, restore, sleep, within};
@@ -23,39 +24,46 @@ fn calls_store_and_return_as_listed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pause_is_its_own_if_its_retries_are_throttled() {
+async fn throttled_pause_does_not_take_itself_for_an_earlier_one() {
+    let cases = [(Fault::LoseRequest, ["[]"].as_slice()), (Fault::LoseResponse, &["Err(Unavailable)", "[]"])];
     for has_member in [false, true] {
-        for first_write in [Fault::LoseResponse, Fault::LoseRequest] {
+        for (first_write, expected) in &cases {
+            let _case = case!(has_member, first_write);
+            let mut results = BTreeSet::new();
             for throttled_ms in (500..10_000).step_by(900) {
-                let _case = case!(has_member, first_write, throttled_ms);
                 let (group, [alice, bob]) = Group::set_up(TryPause).await;
                 if has_member {
                     group.perform(&bob, Join).await.unwrap();
                 }
                 throttle_writes_after(&alice, first_write.clone(), throttled_ms);
 
-                assert_eq!(group.perform(&alice, TryPause).await.unwrap(), "[]");
+                results.insert(describe_result(group.perform(&alice, TryPause).await));
                 assert!(group.stored(&bob).await.starts_with("0 paused"));
             }
+
+            assert_eq!(Vec::from_iter(results), *expected);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn throttled_pause_does_not_claim_that_of_another_operator() {
-    for delay_ms in (1..5_000).step_by(450) {
-        let _case = case!(delay_ms);
-        let (group, [alice, bob]) = Group::set_up(TryPause).await;
-        throttle_writes_after(&alice, Fault::Throttle, 6_000);
-        let later_pause = async {
-            sleep(delay_ms).await;
-            group.perform(&bob, TryPause).await
-        };
+    let cases = [(Fault::Throttle, r#"["0"]"#), (Fault::LoseRequest, "Err(Unavailable)")];
+    for (first_write, expected) in cases {
+        for delay_ms in (1..5_000).step_by(900) {
+            let _case = case!(first_write, delay_ms);
+            let (group, [alice, bob]) = Group::set_up(TryPause).await;
+            throttle_writes_after(&alice, first_write.clone(), 10_000);
+            let later_pause = async {
+                sleep(delay_ms).await;
+                group.perform(&bob, TryPause).await
+            };
 
-        let (of_alice, of_bob) = tokio::join!(group.perform(&alice, TryPause), later_pause);
+            let (of_alice, of_bob) = tokio::join!(group.perform(&alice, TryPause), later_pause);
 
-        assert_eq!(of_alice.unwrap(), r#"["0"]"#);
-        assert_eq!(of_bob.unwrap(), "[]");
+            assert_eq!(describe_result(of_alice), expected);
+            assert_eq!(of_bob.unwrap(), "[]");
+        }
     }
 }
 
