@@ -31,8 +31,11 @@ impl Terminal {
 
     /// `launcher` precedes the shell's command line.
     fn open_with(place: &Place, launcher: &str, program: &str) -> Self {
+        // If a script has started the tests in the background, they ignore SIGINT, and the shell would pass that on.
+        let shell = format!("exec env --default-signal {launcher} bash --norc --noediting -i");
+
         let mut script = Command::new("script");
-        script.args(["-qfc", &format!("{launcher} bash --norc --noediting -i"), "screen"]).current_dir(place.path());
+        script.args(["-qfc", &shell, "screen"]).current_dir(place.path());
         script.env("E", format!("{program} --embedded locks.db --timing {TIMING}"));
         script.stdin(Stdio::piped()).stdout(Stdio::null());
         Self { script: Running::start(script) }

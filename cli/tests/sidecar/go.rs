@@ -23,7 +23,9 @@ fn place_with_example(source: &str) -> Place {
 
 /// Starts the example as a client of the sidecar `sidecar_owner`. The example's log goes to the file `log`.
 fn start_example(place: &Place, sidecar_owner: &str, verb: &str, log: &str) -> Running {
-    let mut command = Command::new(place.path().join("example"));
+    // If a script has started the tests in the background, they ignore SIGINT, and so would the example while it drains.
+    let mut command = Command::new("env");
+    command.args(["--default-signal", "./example"]);
     command.arg(format!("{sidecar_owner}.sock")).arg(verb).current_dir(place.path());
     command.stderr(File::create(place.path().join(log)).unwrap());
     Running::start(command)
