@@ -24,9 +24,13 @@ fn place_with_example(source: &str) -> Place {
 /// Starts the example as a client of the sidecar `sidecar_owner`. The example's log goes to the file `log`.
 fn start_example(place: &Place, sidecar_owner: &str, verb: &str, log: &str) -> Running {
     // If a script has started the tests in the background, they ignore SIGINT, and so would the example while it drains.
+    // Only GNU's `env` can reset signals.
     let mut command = Command::new("env");
-    command.args(["--default-signal", "./example"]);
-    command.arg(format!("{sidecar_owner}.sock")).arg(verb).current_dir(place.path());
+    if cfg!(target_os = "linux") {
+        command.arg("--default-signal");
+    }
+
+    command.arg("./example").arg(format!("{sidecar_owner}.sock")).arg(verb).current_dir(place.path());
     command.stderr(File::create(place.path().join(log)).unwrap());
     Running::start(command)
 }
