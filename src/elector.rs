@@ -60,7 +60,7 @@ pub use signals::termination;
 use status_publisher::StatusPublisher;
 pub use status_watch::StatusWatch;
 #[cfg(feature = "schedule")]
-pub(crate) use stop_signs::{StopSign, StopSigns};
+pub(crate) use stop_signs::{Awareness, SharedStopSigns};
 pub use transitions::{ElectionTransition, MergedTransitions, Transitions};
 
 use crate::error::Error;

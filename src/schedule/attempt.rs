@@ -5,9 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::job_registry::JobHandler;
+use super::plan::{Returned, RunEnd};
 use super::run::{Run, RunSignals};
-use crate::elector::{LeadershipView, StopSign};
+use crate::elector::LeadershipView;
+use crate::store::truncated;
 use crate::work::{self, Outcome};
+
+/// The job record stores at most this many characters of a run's error.
+pub(super) const MAX_STORED_ERROR: usize = 160;
 
 pub(super) struct Attempt {
     pub(super) handler: JobHandler,
@@ -21,9 +26,9 @@ pub(super) struct Attempt {
 }
 
 pub(super) struct AttemptResult {
+    pub(super) end: RunEnd,
+    /// Has the original error, of which `end` keeps only the start.
     pub(super) outcome: Outcome,
-    /// Why the attempt may have stopped early, as of the moment at which it returned.
-    pub(super) stop_sign: Option<StopSign>,
 }
 
 impl Attempt {
@@ -41,24 +46,25 @@ impl Attempt {
             leadership.keeper_caught_up().await;
         };
         let outcome = work::run(work, limit, || leadership.must_stop()).await;
-        let stop_sign = self.signals.stop_sign(leadership.is_cancelled());
 
-        // A run may stop because the lease is about to expire, and a late heartbeat may then save the term. The wait
-        // shows whether this leader or the next one must deal with the run, and keeps a repetition out of the outage.
-        let has_stopped = matches!(outcome, Outcome::Stopped);
-        let may_be_repeated = self.is_repeatable && stop_sign == Some(StopSign::RanShort);
-        if has_stopped || may_be_repeated {
-            let term_goes_on = leadership.goes_on().await;
-            if term_goes_on && has_stopped {
-                let failure = work::Failure::new("it has stopped because heartbeats were missing".to_owned());
-                let stop_sign = match stop_sign {
-                    Some(StopSign::AskedTooMuch) => StopSign::AskedTooMuch,
-                    Some(StopSign::RanShort | StopSign::Told) | None => StopSign::RanShort,
-                };
-                return AttemptResult { outcome: Outcome::Failed(failure), stop_sign: Some(stop_sign) };
-            }
+        let returned = match &outcome {
+            Outcome::Ended => Returned::Ok,
+            Outcome::Stopped => Returned::NotHeld,
+            Outcome::Failed(failure) => Returned::Error(truncated(failure.why(), MAX_STORED_ERROR)),
+            Outcome::TimedOut => Returned::TimedOut,
+        };
+        let mut facts = self.signals.facts(returned, leadership.is_cancelled());
+        if facts.awaits_heartbeat(self.is_repeatable) {
+            facts.has_term_survived = leadership.goes_on().await;
         }
-        AttemptResult { outcome, stop_sign }
+        let end = facts.end();
+
+        // The handler's `NotHeld` is gone, so `on_failure` gets the end's message as the error.
+        let outcome = match (outcome, end.error()) {
+            (Outcome::Stopped, Some(why)) => Outcome::Failed(work::Failure::new(why.to_owned())),
+            (outcome, _) => outcome,
+        };
+        AttemptResult { end, outcome }
     }
 
     /// Completes when the attempt must be dropped: at its timeout, or some time after an operator has cancelled it.

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 
 use super::failure_futures::{FailureFutures, Reporter};
 use super::job_telemetry::JobTelemetry;
-use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINISHED};
+use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINISHED, TIMED_OUT};
 use super::run::run_id;
 use super::time::system_time;
 use crate::elector::Elector;
@@ -20,8 +20,6 @@ use crate::work::Outcome;
 
 /// The log gets at most this many characters of a run's error.
 pub(super) const MAX_LOGGED_ERROR: usize = 2_000;
-/// The failure reason for a run that has exceeded its timeout.
-pub(super) const TIMED_OUT: &str = "it exceeded its timeout and was dropped";
 /// The failure reason for a run that needed another attempt when its job was removed.
 const REMOVED: &str = "its job was removed before it could finish";
 

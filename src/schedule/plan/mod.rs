@@ -13,6 +13,7 @@
 //! | When are the occurrences of a job? | [`Timetable`] |
 //! | Which occurrences start, and which are skipped? | [`Planner::plan`] |
 //! | What does the leader do next? | [`JobTerm::next`] |
+//! | How has an attempt ended? | [`RunFacts::end`] |
 //! | What has run so far? | [`JobState`] |
 //! | What have operators requested? | [`Control`] |
 //! | Which added job is a removed job under a new name? | [`find_renames`], [`EditedGroup`] |
@@ -52,6 +53,7 @@ mod occurrence;
 mod planner;
 mod policy;
 mod removed_jobs;
+mod run_end;
 mod state_diff;
 mod timetable;
 mod timetable_error;
@@ -68,12 +70,13 @@ pub(crate) use job_rename::{
 pub(crate) use job_state::{
     BACKGROUND_STOPPED, Background, JobState, LastFailure, MissReason, OpenRun, PastRun, RunOutcome,
 };
-pub(crate) use job_term::{JobStep, JobTerm, MAY_HAVE_FINISHED, RunEnd};
+pub(crate) use job_term::{JobStep, JobTerm};
 pub(crate) use occurrence::Occurrence;
 pub(crate) use planner::Planner;
 pub use policy::{CatchUp, Delivery, Overlap};
 pub(crate) use policy::{Policy, Retries};
 pub(crate) use removed_jobs::RemovedJobs;
+pub(crate) use run_end::{MAY_HAVE_FINISHED, Returned, RunEnd, RunFacts, TIMED_OUT};
 pub(crate) use state_diff::StateDiff;
 pub(crate) use timetable::{Gap, Timetable};
 pub(crate) use timetable_error::TimetableError;
