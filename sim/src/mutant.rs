@@ -164,6 +164,8 @@ pub(crate) enum Mutant {
     ShortOutageFailsRun,
     /// S2 broken: an at-most-once run that may have finished is retried.
     MaybeFinishedRetried,
+    /// S7 broken: a run that stops for an outage and returns `Ok` is recorded as a success.
+    StoppedRunSucceeds,
 
     // Mutants of the driver, the settings or the store in the simulator and the model of elections.
     /// The validity is the whole lease, without a margin for clock drift and without the guard time.

@@ -2,7 +2,8 @@
 //! deposed and hand off, and the writes of earlier leaders arrive late. The seed determines all events.
 //!
 //! The crate's own `src/schedule/plan` makes all decisions. The simulator supplies the time and the network
-//! ([`world`]), and checks the invariants S1 to S8, S11 and S12 of `docs/internals/rules.md`:
+//! ([`world`]) and the facts of each attempt ([`handler`]), and checks the invariants S1 to S8, S11 and S12 of
+//! `docs/internals/rules.md`:
 //!
 //! - [`checks`] compares each start and each write with what has really happened to the runs.
 //! - [`audit`] checks the reasons for missed occurrences (S3).
@@ -18,6 +19,7 @@
 mod audit;
 mod checks;
 mod crontab;
+mod handler;
 #[cfg(feature = "mutants")]
 pub(crate) mod mutants;
 mod oracle;

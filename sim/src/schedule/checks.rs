@@ -9,10 +9,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::audit::{BusyHistory, Decision, SLACK, max_concurrent_runs, owed_timetable};
 use super::crontab::CrontabCounts;
+use super::handler::Handler;
 use super::progress::find_overdue;
 use super::scenario::{DAYS, Release};
 use super::store::StoredJob;
-use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunEnd, RunOutcome};
+use crate::plan::{Delivery, JobControl, JobState, MissReason, Occurrence, Policy, RunOutcome};
 use crate::simulator::grouped;
 
 /// Counts of events, which show that a simulation has exercised the scheduler.
@@ -290,16 +291,18 @@ impl GroundTruth {
     }
 
     /// Records that a run returns. Returns `false` if the run has already ended or was dropped.
-    pub(super) fn end_run(&mut self, run: AliveRun, end: &RunEnd) -> bool {
+    pub(super) fn end_run(&mut self, run: AliveRun, handler: Handler) -> bool {
         let Some(index) = self.alive.iter().position(|other| *other == run) else { return false };
         self.alive.swap_remove(index);
         self.replaced.retain(|other| *other != run);
 
-        let state = match end {
-            RunEnd::Succeeded | RunEnd::LeftBackgroundWork => AttemptState::Succeeded,
-            RunEnd::Stopped(_) | RunEnd::AmbiguousError(_) | RunEnd::Failed(_) => AttemptState::Failed,
-            RunEnd::RanShort(_) => AttemptState::RanShort,
-            RunEnd::MayHaveFinished { .. } => AttemptState::MayHaveFinished,
+        let state = match handler {
+            Handler::Completes | Handler::CompletesAfterOutage | Handler::LeavesBackgroundWork => {
+                AttemptState::Succeeded
+            }
+            Handler::Stops | Handler::Fails | Handler::FailsByItself => AttemptState::Failed,
+            Handler::StopsForOutage => AttemptState::RanShort,
+            Handler::StopsWithOk | Handler::StopsForOutageWithOk => AttemptState::MayHaveFinished,
         };
         self.set_attempt_state(run, state);
         true

@@ -23,6 +23,7 @@ use jiff::Timestamp;
 pub(super) use self::counts::CrontabCounts;
 use self::line::{END, Line, PERIODS, QUIET_FROM, Work, time};
 use self::oracle::{Oracle, Records};
+use super::handler::Handler;
 use crate::plan::{
     CatchUp, Control, Delivery, FailureReport, FailureTracker, JobState, JobTerm, Overlap, Policy, RemovedJobs,
     RenameSource, RequestKind, Retries, RunEnd, Timetable,

@@ -9,7 +9,7 @@ use crate::mutant::{Mutant, run_with};
 const SEEDS: u64 = 500;
 
 /// Each mutant, its description, and the invariants of which one must be the first to fail.
-const EXPECTED: [(Mutant, &str, &[&str]); 41] = [
+const EXPECTED: [(Mutant, &str, &[&str]); 42] = [
     (Mutant::DeposedLeaderActs, "a deposed leader acts on the record of the next one", &["S1", "S2", "S3", "S4"]),
     (Mutant::UnconditionalJobWrite, "a write replaces whatever it finds", &["S1", "S2", "S3", "S4"]),
     (Mutant::InterruptedRepeated, "an at-most-once run is repeated after a crash", &["S2"]),
@@ -51,6 +51,7 @@ const EXPECTED: [(Mutant, &str, &[&str]); 41] = [
     (Mutant::ReplacedRunReturns, "a drain undoes the cancellation by a newer occurrence", &["S12"]),
     (Mutant::ShortOutageFailsRun, "an at-least-once run fails in an outage that its term survives", &["S1"]),
     (Mutant::MaybeFinishedRetried, "an at-most-once run that may have finished counts as failed", &["S1", "S2"]),
+    (Mutant::StoppedRunSucceeds, "a run that stops for an outage and returns `Ok` succeeds", &["S1"]),
 ];
 
 /// Returns a table of how many seeds it takes to catch each mutant, and whether an expected invariant caught each.

@@ -7,6 +7,7 @@ mod leader;
 mod operators;
 mod overlap;
 mod random_states;
+mod run_ends;
 mod zones;
 
 use std::time::Duration;

@@ -14,6 +14,7 @@ use jiff::Timestamp;
 
 use super::audit::Decision;
 use super::checks::{AliveRun, Counts, GroundTruth};
+use super::handler::Handler;
 use super::oracle::Oracle;
 use super::scenario::{DAY, DAYS, Hang, MINUTE, Release, SECOND, SimulatedJob, first_release, job_name, start_time};
 use super::store::{Request, StoredJob};
@@ -65,7 +66,7 @@ enum Event {
     RunEnds {
         fencing_token: u64,
         run: AliveRun,
-        end: RunEnd,
+        handler: Handler,
     },
     /// The leader has had time to record that this run has failed by itself (S7).
     AuditFailure {
@@ -388,7 +389,7 @@ impl World {
                 }
                 self.drive(fencing_token, job);
             }
-            Event::RunEnds { run, end, .. } => self.end_run(fencing_token, run, end),
+            Event::RunEnds { run, handler, .. } => self.end_run(fencing_token, run, handler),
             Event::PollControl { .. } => {
                 term.control = self.control.clone();
                 term.job_names = self.job_names.clone();

@@ -490,11 +490,12 @@ impl World {
         let thread = self.awaited_thread(driver);
         self.oracle.check(thread.is_none(), || format!("S4: {run:?} starts beside {thread:?}"));
 
-        let end = match self.rng.u8(..8) {
-            0 => RunEnd::Failed("exit code 1".to_owned()),
-            1 | 2 => RunEnd::LeftBackgroundWork,
-            _ => RunEnd::Succeeded,
+        let handler = match self.rng.u8(..8) {
+            0 => Handler::FailsByItself,
+            1 | 2 => Handler::LeavesBackgroundWork,
+            _ => Handler::Completes,
         };
+        let end = handler.end();
         let max_length = if self.one_in(30) { 900 } else { 15 };
         let until = self.now + self.rng.i64(1..max_length);
 

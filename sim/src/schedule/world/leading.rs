@@ -50,7 +50,7 @@ impl World {
                 JobStep::Abort(occurrence) => {
                     if let Some(run) = self.find_alive_run(fencing_token, job, occurrence) {
                         self.truth.on_abort(run);
-                        self.after(1..5 * SECOND, Event::RunEnds { fencing_token, run, end: RunEnd::Stopped(None) });
+                        self.after(1..5 * SECOND, Event::RunEnds { fencing_token, run, handler: Handler::Stops });
                     }
                 }
                 JobStep::Cancel(occurrence) => self.cancel_for_overlap(fencing_token, job, occurrence),
@@ -127,8 +127,12 @@ impl World {
             return;
         }
 
-        let end = if self.rng.u8(..4) == 0 { RunEnd::Succeeded } else { RunEnd::Stopped(None) };
-        self.after(1..SECOND, Event::RunEnds { fencing_token, run, end });
+        let handler = match self.rng.u8(..4) {
+            0 => Handler::Completes,
+            1 => Handler::StopsWithOk,
+            _ => Handler::Stops,
+        };
+        self.after(1..SECOND, Event::RunEnds { fencing_token, run, handler });
     }
 
     /// The circumstances in which the leader of `term` now decides about `job`.
@@ -240,21 +244,23 @@ impl World {
             self.truth.check_not_due_in_pause(run);
         }
 
-        let end = match self.rng.u8(..18) {
-            0 => RunEnd::AmbiguousError(String::new()),
-            1 | 2 => RunEnd::Failed(String::new()),
-            3 => RunEnd::RanShort(String::new()),
-            4 => RunEnd::MayHaveFinished { needs_longer_lease: false },
-            _ => RunEnd::Succeeded,
+        let handler = match self.rng.u8(..18) {
+            0 => Handler::Fails,
+            1 | 2 => Handler::FailsByItself,
+            3 => Handler::StopsForOutage,
+            4 => Handler::StopsForOutageWithOk,
+            5 => Handler::CompletesAfterOutage,
+            _ => Handler::Completes,
         };
-        self.after(length..length + 1, Event::RunEnds { fencing_token, run, end });
+        self.after(length..length + 1, Event::RunEnds { fencing_token, run, handler });
     }
 
-    pub(super) fn end_run(&mut self, fencing_token: u64, run: AliveRun, end: RunEnd) {
+    pub(super) fn end_run(&mut self, fencing_token: u64, run: AliveRun, handler: Handler) {
+        let end = handler.end();
         let has_succeeded = end == RunEnd::Succeeded;
-        let has_failed_by_itself = matches!(end, RunEnd::Failed(_));
+        let has_failed_by_itself = handler == Handler::FailsByItself;
         let was_replaced = self.truth.is_replaced(run);
-        let was_alive = self.truth.end_run(run, &end);
+        let was_alive = self.truth.end_run(run, handler);
         if !was_alive {
             return;
         }

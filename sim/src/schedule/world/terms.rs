@@ -152,7 +152,7 @@ impl World {
         // Half of the runs stop when they are told to, and the others ignore the cancellation token.
         for run in self.truth.alive_runs(fencing_token) {
             if self.rng.bool() && self.hang_of(run) != Some(Hang::Forever) {
-                self.after(0..SECOND, Event::RunEnds { fencing_token, run, end: RunEnd::Stopped(None) });
+                self.after(0..SECOND, Event::RunEnds { fencing_token, run, handler: Handler::Stops });
             }
         }
         self.drive_all(fencing_token);
