@@ -37,19 +37,11 @@ impl StopSigns {
         self.awareness = self.awareness.max(awareness);
     }
 
+    /// S7: no later check undoes this, because that check may be of another worker, or precede only a clean-up.
     pub(super) fn note_failed_check(&mut self, shortfall: Shortfall) {
         match shortfall {
             Shortfall::Ending => self.has_run_short = true,
             Shortfall::OnlyCertainFor(_) => self.has_asked_too_much = true,
-        }
-    }
-
-    /// A run that has waited for a heartbeat, or has chosen a shorter step, goes on with its work. But while heartbeats
-    /// are still missing, a shorter step may only be the clean-up of a run that stops.
-    pub(super) fn note_passed_ensure(&mut self, are_heartbeats_missing: bool) {
-        self.has_asked_too_much = false;
-        if !are_heartbeats_missing {
-            self.has_run_short = false;
         }
     }
 }

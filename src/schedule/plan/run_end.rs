@@ -5,7 +5,7 @@
 
 /// The failure message for [`RunEnd::MayHaveFinished`].
 pub(crate) const MAY_HAVE_FINISHED: &str =
-    "it returned `Ok` after it was told to stop, and may have finished: call `Run::finished` after its last step";
+    "it returned `Ok` after it was told to stop, and may have finished: call `Run::finished` if all its work is done";
 /// The failure message for [`Returned::TimedOut`].
 pub(crate) const TIMED_OUT: &str = "it exceeded its timeout and was dropped";
 /// The failure message for [`Returned::NotHeld`] if the term goes on.

@@ -315,25 +315,74 @@ async fn at_most_once_run_that_may_have_finished_is_reported_and_not_retried() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn run_that_waits_out_a_short_outage_succeeds() {
-    let wait_before_each_step = async |run: Run| {
-        for _ in 0..20 {
-            while run.ensure(SECOND * 3).is_err() {
-                sleep(100).await;
-            }
-            sleep(500).await;
+async fn wait_out_outage(run: Run) -> WorkResult {
+    for _ in 0..20 {
+        while run.ensure(SECOND * 3).is_err() {
+            sleep(100).await;
         }
+        sleep(500).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_waits_out_a_short_outage_and_declares_itself_finished_succeeds_once() {
+    let work = async |run: Run| {
+        wait_out_outage(run.clone()).await?;
+        run.finished();
         Ok(())
     };
 
     for delivery in DELIVERIES {
         let _case = case!(delivery);
 
-        let (report, _) = report_after(Event::ShortOutage, job(delivery), wait_before_each_step).await;
+        let (report, _) = report_after(Event::ShortOutage, job(delivery), work).await;
 
         assert_eq!(report, Report::once("succeeded", None));
     }
+}
+
+/// The schedule can't tell such a run from one in which one worker has given up, and another has waited.
+#[tokio::test(start_paused = true)]
+async fn run_that_waits_out_a_short_outage_without_declaring_itself_finished_is_repeated_or_reported() {
+    let (at_least_once, _) = report_after(Event::ShortOutage, job(Delivery::AtLeastOnce), wait_out_outage).await;
+    let (at_most_once, _) = report_after(Event::ShortOutage, job(Delivery::AtMostOnce), wait_out_outage).await;
+
+    assert_eq!(at_least_once, Report::repeated());
+    assert_eq!(at_most_once, Report::once("interrupted", Some(FailureKind::Interrupted)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_check_of_one_worker_does_not_hide_that_the_others_have_stopped() {
+    for check in [Check::Ensure, Check::ViewEnsure, Check::EnsureInThread] {
+        let _case = case!(check);
+        let work = move |run: Run| async move {
+            let workers = (0..4).map(|_| check.take_steps(&run, 1_000));
+            futures::future::join_all(workers).await;
+            sleep(5_000).await;
+            run.ensure(SECOND * 3).unwrap();
+            Ok(())
+        };
+
+        let (at_least_once, _) = report_after(Event::ShortOutage, job(Delivery::AtLeastOnce), work).await;
+        let (at_most_once, _) = report_after(Event::ShortOutage, job(Delivery::AtMostOnce), work).await;
+
+        assert_eq!(at_least_once, Report::repeated());
+        assert_eq!(at_most_once, Report::once("interrupted", Some(FailureKind::Interrupted)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shorter_check_does_not_hide_that_a_run_has_asked_for_more_than_the_lease() {
+    let skip_long_step = async |run: Run| {
+        run.ensure(MINUTE).unwrap_err();
+        run.ensure(SECOND)?;
+        Ok(())
+    };
+
+    let (report, _) = report_after(Event::Nothing, job(Delivery::AtLeastOnce), skip_long_step).await;
+
+    assert_eq!(report, Report::once("failed", Some(FailureKind::Failed)));
 }
 
 #[tokio::test(start_paused = true)]
