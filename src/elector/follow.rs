@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::control::stopped_error;
 use super::status_receiver::status_receiver;
+use super::stop_signs::Awareness;
 use super::{Elector, LeadershipView, StatusWatch, Transitions};
 use crate::error::Error;
 use crate::status::{LeaderInfo, Status, StopReason, Transition};
@@ -112,7 +113,24 @@ impl Elector {
     /// must stop.
     ///
     /// The release of the lease waits until the view is dropped, at most until the end of the drain.
+    ///
+    /// In the task of a scheduled run, `None` tells that run to stop, and so does a failed check of the view.
     pub fn leadership(&self) -> Option<LeadershipView> {
+        let view = self.view_of_lasting_term();
+        let Some(shared_signs) = self.signs_of_polled_run() else { return view };
+
+        let mut signs = shared_signs.lock();
+        signs.raise_awareness(Awareness::HasAsked);
+        if view.is_none() {
+            signs.was_told = true;
+            signs.raise_awareness(Awareness::MaySeeTermEnd);
+        }
+        drop(signs);
+
+        view.map(|view| view.noting_in(shared_signs))
+    }
+
+    fn view_of_lasting_term(&self) -> Option<LeadershipView> {
         let term = self.inner.publisher.term()?;
         // Even a short-lived view delays the release, so calls in a loop must not create views of a term that is
         // ending.

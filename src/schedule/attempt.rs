@@ -1,13 +1,12 @@
 //! Executes one attempt of a run, in the task that the job's driver has spawned for it.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::job_registry::JobHandler;
 use super::plan::{Returned, RunEnd};
 use super::run::{Run, RunSignals};
-use crate::elector::LeadershipView;
+use crate::elector::{Elector, LeadershipView};
 use crate::store::truncated;
 use crate::work::{self, Outcome};
 
@@ -16,13 +15,12 @@ pub(super) const MAX_STORED_ERROR: usize = 160;
 
 pub(super) struct Attempt {
     pub(super) handler: JobHandler,
+    pub(super) elector: Elector,
     /// The leadership of the run. Unlike the view in the [`Run`], this view tells the run nothing.
     pub(super) leadership: LeadershipView,
     pub(super) signals: Arc<RunSignals>,
     pub(super) is_repeatable: bool,
     pub(super) timeout: Option<Duration>,
-    /// How long the attempt may go on after an operator has cancelled the run.
-    pub(super) grace: Duration,
 }
 
 pub(super) struct AttemptResult {
@@ -37,7 +35,9 @@ impl Attempt {
         let JobHandler(handler) = self.handler.clone();
 
         // The handler is called inside the future, so that `work::run` also catches a panic of the call itself.
-        let call = Box::pin(async { leadership.within_hard_limit(pin!(async move { handler(run).await })).await });
+        let signs = &self.signals.stop_signs;
+        let call = self.elector.with_stop_signs(signs, async move { handler(run).await });
+        let call = Box::pin(leadership.within_hard_limit(signs, call));
         let work = work::drop_at_hard_limit(call, leadership.cancelled(), || leadership.hard_limit_in());
         // R9: a limit that has passed during a pause must not drop the run before its cancellation token has fired.
         // The run would get no last poll, in which to stop its tasks.
@@ -67,11 +67,11 @@ impl Attempt {
         AttemptResult { end, outcome }
     }
 
-    /// Completes when the attempt must be dropped: at its timeout, or some time after an operator has cancelled it.
+    /// Completes when the attempt must be dropped: at its timeout, or a drain timeout after an operator has cancelled it.
     async fn time_limit(&self) {
         let grace_expired = async {
             self.signals.aborted.cancelled().await;
-            tokio::time::sleep(self.grace).await;
+            tokio::time::sleep(self.elector.drain_timeout()).await;
         };
         match self.timeout {
             Some(timeout) => _ = tokio::time::timeout(timeout, grace_expired).await,

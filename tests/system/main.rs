@@ -6,6 +6,7 @@ mod blocked_follower;
 mod connection_faults;
 mod default_log;
 mod failing_connections;
+mod frozen_jobs;
 mod hostile;
 mod observability;
 mod outliving_work;

@@ -1,10 +1,12 @@
 //! R9: after a pause of its process, work may be woken before the keeper has noticed the deadline. Guarded work then
-//! makes no further step. Other work makes one step, in which it finds its cancellation token fired, so that it can
-//! stop the tasks that it has spawned. Work that its caller drops before that token has fired makes no step.
+//! makes no further step, and neither does a job that has never asked whether it must stop. Other work makes one step,
+//! in which it finds its cancellation token fired, so that it can stop the tasks that it has spawned. Work that its
+//! caller drops before that token has fired makes no step.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::UNIX_EPOCH;
 
 use dynamo_elector::schedule::{Job, Run, Schedule};
 use dynamo_elector::shards::{Shard, Shards};
@@ -13,7 +15,7 @@ use dynamo_elector::{Elector, EndReason, ErrorKind, Leadership, Lock, LockClient
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::checks::{assert_in_range, assert_lacks, case};
+use crate::checks::{assert_in_range, assert_lacks, case, poll_for};
 use crate::fixture::{admin, candidate, lock_user, scheduler};
 use crate::schedule::run_job;
 use crate::support::{Lines, kind, millis, seconds, sleep, within};
@@ -229,20 +231,49 @@ async fn on_demoted_is_called_after_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scheduled_job_makes_one_step_at_most_after_a_pause() {
+async fn job_that_has_not_asked_whether_it_must_stop_makes_no_step_after_a_pause() {
     for pause_ms in PAST_HARD_DEADLINE_MS {
         let _case = case!(pause_ms);
         let locks = scheduler().await;
         let steps = Steps::default();
         let counter = steps.clone();
-        let elector = Elector::builder(&locks, "e").build().unwrap();
-        let job = Job::cron("j", "1 0 * * *").at_most_once();
-        let schedule = Schedule::builder(&elector).job(job, move |_| counter.work()).build().unwrap();
-        let _service = schedule.start().unwrap();
+        let other_elector = Elector::builder(&locks, "other").build().unwrap();
+        let work = move |run: Run| {
+            // None of these calls can tell the run that it must stop.
+            let _facts = (run.id(), run.attempt(), run.fencing_token(), other_elector.leadership());
+            counter.work()
+        };
+        let _job = run_job(&locks, Job::once("j", UNIX_EPOCH + seconds(1)).at_most_once(), work);
 
         let late_steps = steps.after_pause(&locks, pause_ms).await;
 
-        assert_in_range("steps of the job after the pause", late_steps, ..=1);
+        assert_eq!(late_steps, 0, "steps of the job after the pause");
+    }
+}
+
+/// How a job learns that it must stop.
+#[derive(Debug, Clone, Copy)]
+enum Ask {
+    Cancelled,
+    Token,
+    View,
+    Guard,
+    Ensure,
+    ViewOfElector,
+    LeadershipOfElector,
+}
+
+impl Ask {
+    async fn until_stop(self, run: &Run, elector: &Elector) {
+        match self {
+            Self::Cancelled => run.cancelled().await,
+            Self::Token => run.leadership().token().cancelled().await,
+            Self::View => run.leadership().cancelled().await,
+            Self::Guard => _ = run.leadership().guard(pending::<()>()).await,
+            Self::Ensure => poll_for("a failed check", 10, || run.ensure(seconds(1)).is_err()).await,
+            Self::ViewOfElector => elector.leadership().unwrap().cancelled().await,
+            Self::LeadershipOfElector => poll_for("the term's end", 10, || elector.leadership().is_none()).await,
+        }
     }
 }
 
@@ -329,24 +360,31 @@ async fn work_of_an_elector_stops_its_task_after_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a sweep: `just deep` runs it"]
-async fn scheduled_job_stops_its_task_after_a_pause() {
-    for pause_ms in PAST_VALIDITY_MS {
-        let _case = case!(pause_ms);
-        let locks = scheduler().await;
-        let steps = Steps::default();
-        let counter = steps.clone();
-        let elector = Elector::builder(&locks, "e").build().unwrap();
-        let work = move |run: Run| {
-            let steps = counter.clone();
-            async move { run_task_until(run.cancelled(), steps, true).await }
-        };
-        let schedule = Schedule::builder(&elector).job(Job::cron("j", "1 0 * * *").at_most_once(), work);
-        let _service = schedule.build().unwrap().start().unwrap();
+async fn job_that_has_asked_whether_it_must_stop_stops_its_task_after_a_pause() {
+    use Ask::{Cancelled, Ensure, Guard, LeadershipOfElector, Token, View, ViewOfElector};
 
-        steps.after_pause(&locks, pause_ms).await;
+    for ask in [Cancelled, Token, View, Guard, Ensure, ViewOfElector, LeadershipOfElector] {
+        for pause_ms in PAST_VALIDITY_MS {
+            let _case = case!(ask, pause_ms);
+            let locks = scheduler().await;
+            let steps = Steps::default();
+            let counter = steps.clone();
+            let elector = Elector::builder(&locks, "e").build().unwrap();
+            let elector_of_job = elector.clone();
+            let work = move |run: Run| {
+                let steps = counter.clone();
+                let elector = elector_of_job.clone();
+                async move { run_task_until(ask.until_stop(&run, &elector), steps, true).await }
+            };
+            let job = Job::once("j", UNIX_EPOCH + seconds(1)).at_most_once();
+            let _service = Schedule::builder(&elector).job(job, work).build().unwrap().start().unwrap();
 
-        assert_eq!(steps.in_next_30_seconds().await, 0, "the job had no chance to stop its task");
+            steps.after_pause(&locks, pause_ms).await;
+
+            let before = steps.count();
+            sleep(1_000).await;
+            assert_eq!(steps.count(), before, "the job had no chance to stop its task");
+        }
     }
 }
 

@@ -386,6 +386,40 @@ async fn shorter_check_does_not_hide_that_a_run_has_asked_for_more_than_the_leas
 }
 
 #[tokio::test(start_paused = true)]
+async fn run_that_stops_because_its_elector_has_no_leadership_is_no_success() {
+    #[derive(Debug, Clone, Copy)]
+    enum Asks {
+        EachTime,
+        ForOneView,
+    }
+
+    for asks in [Asks::EachTime, Asks::ForOneView] {
+        let _case = case!(asks);
+        let locks = scheduler().await;
+        let elector = new_elector(&locks);
+        let elector_of_job = elector.clone();
+        let work = move |_| {
+            let elector = elector_of_job.clone();
+            async move {
+                let view = elector.leadership().unwrap();
+                let must_stop = || match asks {
+                    Asks::EachTime => elector.leadership().is_none(),
+                    Asks::ForOneView => view.ensure(SECOND).is_err(),
+                };
+                poll_for("the end of the term", 100, must_stop).await;
+                Ok(())
+            }
+        };
+        let (schedule, service) = start_schedule(Schedule::builder(&elector).job(job(Delivery::AtMostOnce), work));
+        sleep(3_000).await;
+
+        shut_down(service).await.unwrap();
+
+        assert_eq!(past_states(&schedule).await, ["interrupted"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn own_failure_in_a_short_outage_is_not_repeated() {
     let work = async |run: Run| {
         let error = Check::Ensure.take_steps(&run, 1_000).await.unwrap_err();
