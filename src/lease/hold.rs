@@ -107,7 +107,7 @@ pub(super) async fn hold(
     match (outcome, report_index) {
         _ if term.has_begun_overtime() => {
             let lease = LateRelease { driver, state, requests, is_election };
-            Some(Unreleased::Overtime(Box::new(Overtime::begin(lease, term, handle_exists, &request.key))))
+            Some(Unreleased::Overtime(Box::new(Overtime::begin(lease, term, handle_exists, request))))
         }
         (ReleaseOutcome::Unknown, Some(report_index)) => {
             Some(Unreleased::Unconfirmed(UnconfirmedRelease { report_index, driver }))

@@ -3,13 +3,16 @@
 //! For its user, such a lease is over: it is invalid, and was reported as not released. Nothing here publishes a deadline
 //! or an event, and neither a shutdown nor the next campaign waits for it.
 
+use std::sync::Arc;
+
 use super::control::{ControlRequest, HeartbeatFilter, reply_to_all};
 use super::late_release::LateRelease;
 use super::registry::not_held;
+use super::request::AcquireRequest;
 use super::sleep::sleep_until;
+use super::watchdog::Watchdog;
 use crate::panics::catch_panic;
-use crate::protocol::{ReleaseOutcome, Term, TermStep};
-use crate::store::Key;
+use crate::protocol::{Moment, ReleaseOutcome, Term, TermStep};
 use crate::telemetry::{Event, LockEvent};
 
 /// A lease whose term has returned [`TermStep::BeginOvertime`].
@@ -18,13 +21,19 @@ pub(super) struct Overtime {
     term: Term,
     /// Whether user code still has a handle of this lock.
     handle_exists: bool,
+    watchdog: Option<Arc<Watchdog>>,
 }
 
 impl Overtime {
-    pub(super) fn begin(mut lease: LateRelease, term: Term, handle_exists: bool, key: &Key) -> Self {
+    pub(super) fn begin(mut lease: LateRelease, term: Term, handle_exists: bool, request: &AcquireRequest) -> Self {
         lease.driver.detach();
-        lease.driver.context().telemetry.send(Event::Lock { key: key.to_string().into(), what: LockEvent::Overtime });
-        Self { lease, term, handle_exists }
+        let key = request.key.to_string().into();
+        lease.driver.context().telemetry.send(Event::Lock { key, what: LockEvent::Overtime });
+        Self { lease, term, handle_exists, watchdog: request.watchdog().cloned() }
+    }
+
+    fn watchdog_fed(&self) -> Option<Moment> {
+        self.watchdog.as_ref()?.last_fed()
     }
 
     /// Runs until the lease is released, lost, or left to expire.
@@ -32,13 +41,14 @@ impl Overtime {
         let mut are_handles_gone = false;
         let outcome = loop {
             self.step_term();
+            let watchdog_fed = self.watchdog_fed();
             let LateRelease { driver, state, requests, .. } = &mut self.lease;
             if let Some(outcome) = driver.outcome() {
                 break outcome;
             }
 
             let clock = driver.clock();
-            let wake_at = self.term.wake_at(driver.holder(), None, clock.now());
+            let wake_at = self.term.wake_at(driver.holder(), watchdog_fed, clock.now());
             // R10: the driver is polled before any input from user code is taken, and other leases get a turn after it.
             tokio::select! { biased;
                 () = sleep_until(clock, wake_at) => continue,
@@ -60,10 +70,11 @@ impl Overtime {
     }
 
     fn step_term(&mut self) {
+        let watchdog_fed = self.watchdog_fed();
         let LateRelease { driver, state, .. } = &mut self.lease;
         loop {
             let now = driver.clock().now();
-            let step = self.term.step(driver.holder(), state.work(self.handle_exists, None), now);
+            let step = self.term.step(driver.holder(), state.work(self.handle_exists, watchdog_fed), now);
             match step {
                 TermStep::Wait => return,
                 TermStep::EndValidity => driver.record_end_of_drain(),

@@ -276,8 +276,13 @@ impl AcquireRequest {
         }
     }
 
+    pub(super) fn watchdog(&self) -> Option<&Arc<Watchdog>> {
+        let (watchdog, _) = self.limits.as_ref()?.watchdog.as_ref()?;
+        Some(watchdog)
+    }
+
     pub(super) fn watchdog_fed(&self) -> Option<Moment> {
-        self.limits.as_ref()?.watchdog.as_ref().and_then(|(watchdog, _)| watchdog.last_fed())
+        self.watchdog()?.last_fed()
     }
 }
 

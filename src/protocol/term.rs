@@ -60,7 +60,8 @@ pub(crate) struct TermPolicy {
 pub(crate) struct Work {
     /// Whether a leadership, a view of it or a guard exists.
     pub(crate) in_progress: bool,
-    /// Whether a thread of `guard_blocking` runs. Unlike a stored view, that proves that work goes on.
+    /// Whether a thread runs a closure of `guard_blocking`, or a poll of the work. Unlike a stored view, that proves that
+    /// work goes on.
     pub(crate) has_blocking_thread: bool,
     /// Whether user code still has a handle of the lock, and so may act before it notices the end of the lease. A
     /// leadership counts as `in_progress` instead.
@@ -382,8 +383,9 @@ impl Term {
             holder.work_ended(now);
             return TermStep::EndValidity;
         }
-        // What outlasts the thread may be a view that is only stored, so the lease is not renewed for it.
-        if self.has_begun_overtime() && !work.has_blocking_thread {
+        // What outlasts the thread may be a view that is only stored, so the lease is not renewed for it. Nor is it for
+        // unresponsive work, whose user has chosen a fast failover.
+        if self.has_begun_overtime() && (!work.has_blocking_thread || self.is_unresponsive(work.watchdog_fed, now)) {
             holder.abandon();
             return TermStep::EndValidity;
         }
@@ -438,22 +440,25 @@ impl Term {
         if self.max_term_ends().is_some_and(|end| now >= end) {
             return Some(EndReason::MaxTerm);
         }
+        if self.is_unresponsive(fed, now) { Some(EndReason::Unresponsive) } else { None }
+    }
 
-        let timeout = self.policy.watchdog_timeout?;
+    /// Checks the watchdog, and returns whether its timeout is confirmed.
+    fn is_unresponsive(&mut self, fed: Option<Moment>, now: Moment) -> bool {
+        let Some(timeout) = self.policy.watchdog_timeout else { return false };
         let fed = match fed {
             Some(fed) if now >= fed.after(timeout) => fed,
             Some(_) | None => {
                 self.unconfirmed_timeout = None;
-                return None;
+                return false;
             }
         };
 
         match self.timeout_confirmed_at(fed) {
-            Some(confirmed_at) if now >= confirmed_at => Some(EndReason::Unresponsive),
-            Some(_) => None,
+            Some(confirmed_at) => now >= confirmed_at,
             None => {
                 self.unconfirmed_timeout = Some(WatchdogTimeout { fed, noticed_at: now });
-                None
+                false
             }
         }
     }
@@ -478,7 +483,10 @@ impl Term {
                 Some(end) => Some(end.time.due_at()),
                 None => earliest(self.max_term_ends(), self.next_watchdog_check(fed, now)),
             },
-            Phase::Draining | Phase::Lost(_) => earliest(self.drain_ends(holder), self.promised_until),
+            Phase::Draining | Phase::Lost(_) => {
+                let watchdog_check = if self.has_begun_overtime() { self.next_watchdog_check(fed, now) } else { None };
+                earliest(earliest(self.drain_ends(holder), self.promised_until), watchdog_check)
+            }
             Phase::Claiming | Phase::Refused | Phase::Releasing | Phase::Ended(_) => None,
         };
 

@@ -107,11 +107,12 @@ impl Drop for ShardInner {
     }
 }
 
-/// A running thread of [`Shard::guard_blocking`], for which the shard waits before it moves or restarts (G10).
-struct ShardThread(Arc<ShardInner>);
+/// A thread that runs a closure of [`Shard::guard_blocking`], or one poll of the shard's work. The shard waits for it
+/// before it moves or restarts (G10).
+pub(super) struct ShardThread(Arc<ShardInner>);
 
 impl ShardThread {
-    fn new(shard: &Shard) -> Self {
+    pub(super) fn new(shard: &Shard) -> Self {
         shard.0.run.blocking_threads.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(&shard.0))
     }
@@ -136,7 +137,7 @@ impl Drop for ShardThread {
 ///
 /// A shard moves only when its work has returned, and all its clones and every [`Checkpoint`](super::Checkpoint) are
 /// dropped. A handle that outlasts the [drain timeout](super::ShardsBuilder::drain_timeout) becomes invalid, and the
-/// shard then moves one lease later. For a thread of [`guard_blocking`](Self::guard_blocking) it waits longer.
+/// shard then moves one lease later. For work that blocks its thread, as in [`guard_blocking`](Self::guard_blocking), it waits longer.
 #[derive(Clone)]
 pub struct Shard(pub(super) Arc<ShardInner>);
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
 mod blocked_follower;
+mod blocked_polls;
 mod connection_faults;
 mod default_log;
 mod failing_connections;

@@ -60,3 +60,23 @@ fn watchdog_abort_and_loss_get_no_overtime() {
     assert_eq!(lost.on(TIMEOUT, &Time), [TermStep::EndValidity]);
     assert_eq!(lost.holder.phase(), EXPIRED);
 }
+
+#[test]
+fn overtime_ends_when_the_watchdog_times_out() {
+    const WATCHDOG: u64 = TIMEOUT + 500;
+    const CONFIRMED: u64 = WATCHDOG + 1_000;
+    let watchdog = TermPolicy { watchdog_timeout: Some(ms(WATCHDOG - 10)), ..policy() };
+    let mut deadlocked = ending_beside_thread(EndReason::HandedOff, watchdog);
+    assert_eq!(deadlocked.on(TIMEOUT, &Time), [TermStep::BeginOvertime]);
+    let wake_at = deadlocked.term.wake_at(&deadlocked.holder, deadlocked.work.watchdog_fed, at(TIMEOUT));
+    assert_eq!(wake_at, Some(at(WATCHDOG)));
+    assert_eq!(deadlocked.on(WATCHDOG, &Time), []);
+
+    let mut responsive = deadlocked.clone();
+    responsive.on(WATCHDOG + 1, &WatchdogFed);
+
+    assert_eq!(deadlocked.on(CONFIRMED - 1, &Time), []);
+    assert_eq!(deadlocked.on(CONFIRMED, &Time), [TermStep::EndValidity]);
+    assert_eq!(deadlocked.holder.phase(), EXPIRED);
+    assert_eq!(responsive.on(CONFIRMED, &Time), []);
+}
