@@ -12,6 +12,7 @@ mod hard_limit;
 mod input;
 mod kept_results;
 mod lacking_jobs;
+mod logged_runs;
 mod losses;
 mod operators;
 mod permissions;

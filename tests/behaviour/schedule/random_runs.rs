@@ -1,16 +1,17 @@
 //! Random jobs go through deploys, handoffs, cancellations and outages. Their work keeps a ledger of what it has really
-//! done, and the schedule's results and alerts must agree with that ledger.
+//! done, and the schedule's results, alerts and log must agree with that ledger.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use dynamo_elector::schedule::{Delivery, JobFailure, RunState};
 use fastrand::Rng;
+use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::stop_checks::{Check, Returns};
 use super::*;
-use crate::support::{millis, simulated};
+use crate::support::{Lines, millis, simulated, slow};
 
 const JOBS: usize = 12;
 const EVENTS: usize = 6;
@@ -20,10 +21,14 @@ const EVENTS: usize = 6;
 struct RandomJob {
     due_second: u64,
     delivery: Delivery,
+    /// The first worker takes all steps, and the others fewer. Each stops by itself if its check fails.
+    workers: u32,
     steps: u32,
     check: Check,
     returns: Returns,
     clean_up_ms: u64,
+    /// Whether the job calls `ensure` again after its clean-up.
+    checks_again: bool,
     calls_finished: bool,
 }
 
@@ -32,13 +37,23 @@ impl RandomJob {
         Self {
             due_second: rng.u64(1..50),
             delivery: if rng.bool() { Delivery::AtLeastOnce } else { Delivery::AtMostOnce },
+            workers: rng.u32(1..=4),
             steps: rng.u32(2..40),
-            check: rng.choice(Check::ALL).unwrap(),
+            // Only `ensure` fails in an outage that the term survives, so it is drawn more often.
+            check: if rng.u8(..3) == 0 { Check::Ensure } else { rng.choice(Check::ALL).unwrap() },
             returns: rng.choice(Returns::ALL).unwrap(),
-            clean_up_ms: rng.choice([0, 0, 2_000]).unwrap(),
+            clean_up_ms: rng.choice([0, 2_000, 4_000]).unwrap(),
+            checks_again: rng.bool(),
             calls_finished: rng.bool(),
         }
     }
+}
+
+/// How the schedule of all replicas tells of failures.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Reports {
+    OnFailure,
+    LogOnly,
 }
 
 /// What has really happened to the run of one job.
@@ -47,10 +62,14 @@ struct Entry {
     attempts: u32,
     has_finished: bool,
     is_cancelled: bool,
+    /// Whether a check has passed after the work had stopped for a failed one.
+    has_passed_later_check: bool,
     /// The process in which the run has stopped early or was dropped, if that process was being replaced by a deploy.
     stopped_in_deploy_of: Option<usize>,
     /// The processes that have delivered an alert about the run before they exited.
     alerted_by: Vec<usize>,
+    /// How often the log says that the run has ended without success.
+    times_logged: usize,
 }
 
 #[derive(Clone)]
@@ -91,7 +110,13 @@ impl Drop for Attempt<'_> {
 }
 
 impl Process {
-    fn start(number: usize, locks: &TestClient, jobs: &[RandomJob], ledger: &Ledger) -> (Arc<Self>, ServiceHandle) {
+    fn start(
+        number: usize,
+        locks: &TestClient,
+        jobs: &[RandomJob],
+        reports: Reports,
+        ledger: &Ledger,
+    ) -> (Arc<Self>, ServiceHandle) {
         let process = Arc::new(Self {
             number,
             ledger: ledger.clone(),
@@ -100,11 +125,13 @@ impl Process {
             outage: Mutex::new((Instant::now(), Fault::Deliver)),
         });
         let network = Arc::clone(&process);
-        locks.faults.set(move |_| network.fault());
+        locks.faults.set(move |call| network.fault(call));
 
-        let alerter = Arc::clone(&process);
-        let mut builder =
-            Schedule::builder(&new_elector(locks)).on_failure(move |failure| Arc::clone(&alerter).alert(failure));
+        let mut builder = Schedule::builder(&new_elector(locks));
+        if reports == Reports::OnFailure {
+            let alerter = Arc::clone(&process);
+            builder = builder.on_failure(move |failure| Arc::clone(&alerter).alert(failure));
+        }
         for (index, job) in jobs.iter().copied().enumerate() {
             let worker = Arc::clone(&process);
             let settings = Job::once(format!("{index:02}"), at_second(job.due_second)).delivery(job.delivery);
@@ -115,12 +142,15 @@ impl Process {
         (process, service)
     }
 
-    fn fault(&self) -> Fault {
+    fn fault(&self, call: &Call) -> Fault {
         let (until, fault) = self.outage.lock().unwrap().clone();
         if self.has_exited.load(SeqCst) {
             Fault::LoseRequest
         } else if Instant::now() < until {
             fault
+        } else if writes_job(call) {
+            // The process can exit before this response.
+            slow(0, 8)
         } else {
             Fault::Deliver
         }
@@ -130,7 +160,8 @@ impl Process {
         self.ledger.update(index, |entry| entry.attempts += 1);
 
         let mut attempt = Attempt { process: &self, job: index, has_returned: false };
-        let Err(error) = job.check.take_steps(&run, job.steps).await else {
+        let workers = (0..job.workers).map(|worker| job.check.take_steps(&run, job.steps.div_ceil(worker + 1)));
+        let Some(error) = join_all(workers).await.into_iter().find_map(Result::err) else {
             attempt.has_returned = true;
             self.ledger.update(index, |entry| entry.has_finished = true);
             if job.calls_finished {
@@ -141,6 +172,9 @@ impl Process {
 
         if job.clean_up_ms > 0 {
             sleep(job.clean_up_ms).await;
+        }
+        if job.checks_again && run.ensure(SECOND).is_ok() {
+            self.ledger.update(index, |entry| entry.has_passed_later_check = true);
         }
         attempt.has_returned = true;
         let has_time_left = !run.leadership().hard_limit_in().is_zero();
@@ -157,15 +191,16 @@ impl Process {
         }
     }
 
-    async fn exit_after_shutdown(self: Arc<Self>, service: ServiceHandle) {
+    async fn exit_after_shutdown(self: Arc<Self>, service: ServiceHandle, locks: LockClient) {
         self.is_replaced.store(true, SeqCst);
         service.shutdown().await.unwrap();
         self.has_exited.store(true, SeqCst);
+        locks.fail_keeper();
     }
 }
 
 /// Runs two replicas through random events, and then until all runs have ended. Returns the jobs' final statuses.
-async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) -> Vec<JobStatus> {
+async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], reports: Reports, ledger: &Ledger) -> Vec<JobStatus> {
     let operator = scheduler().await;
     let admin = ScheduleAdmin::new(&operator, "e").unwrap();
     let mut clients = Vec::new();
@@ -174,7 +209,7 @@ async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) 
     }
 
     let mut new_processes =
-        clients.iter().enumerate().map(|(number, locks)| Process::start(number, locks, jobs, ledger));
+        clients.iter().enumerate().map(|(number, locks)| Process::start(number, locks, jobs, reports, ledger));
     let mut replicas: Vec<_> = new_processes.by_ref().take(2).collect();
     let mut background = JoinSet::new();
 
@@ -185,7 +220,8 @@ async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) 
         match rng.u8(..6) {
             0 | 1 => {
                 let (process, service) = std::mem::replace(&mut replicas[leader], new_processes.next().unwrap());
-                background.spawn(process.exit_after_shutdown(service));
+                let locks = LockClient::clone(&clients[process.number]);
+                background.spawn(process.exit_after_shutdown(service, locks));
             }
             2 => {
                 let elector = replicas[leader].1.elector().clone();
@@ -199,8 +235,8 @@ async fn run_through_events(rng: &mut Rng, jobs: &[RandomJob], ledger: &Ledger) 
                 ledger.update(job, |entry| entry.is_cancelled |= !cancellation.runs.is_empty());
             }
             _ => {
-                let longest_ms = rng.choice([7_000, 30_000]).unwrap();
-                let until = Instant::now() + millis(rng.u64(..=longest_ms));
+                let lengths_ms = rng.choice([0..=7_000, 4_000..=5_000, 0..=30_000]).unwrap();
+                let until = Instant::now() + millis(rng.u64(lengths_ms));
                 let fault = rng.choice([Fault::LoseRequest, Fault::LoseResponse, Fault::Throttle]).unwrap();
                 let affected = if rng.bool() { &replicas[..] } else { &replicas[leader..=leader] };
                 for (process, _) in affected {
@@ -223,7 +259,7 @@ async fn wait_for_all_results(admin: &ScheduleAdmin) {
     }
 }
 
-fn assert_result_agrees(job: RandomJob, entry: &Entry, state: RunState) {
+fn assert_result_agrees(job: RandomJob, reports: Reports, entry: &Entry, state: RunState) {
     if state == RunState::Succeeded {
         assert!(entry.has_finished, "an unfinished run counts as a success");
     }
@@ -237,6 +273,10 @@ fn assert_result_agrees(job: RandomJob, entry: &Entry, state: RunState) {
     if job.delivery == Delivery::AtLeastOnce {
         assert_eq!(state, RunState::Succeeded, "an at-least-once run is lost");
     } else if !entry.has_finished {
+        assert_in_range("the log lines about an unfinished run", entry.times_logged, 1..);
+        if reports == Reports::LogOnly {
+            return;
+        }
         assert!(!entry.alerted_by.is_empty(), "no alert about an unfinished run has arrived");
         if let Some(process) = entry.stopped_in_deploy_of {
             assert!(entry.alerted_by.contains(&process), "the process has exited before its alert");
@@ -250,13 +290,20 @@ async fn check_seed(seed: u64) -> Vec<Entry> {
     let jobs: Vec<_> = (0..JOBS).map(|_| RandomJob::draw(&mut rng)).collect();
     let ledger = Ledger(Arc::new(Mutex::new(vec![Entry::default(); JOBS])));
 
-    let statuses = run_through_events(&mut rng, &jobs, &ledger).await;
+    let reports = if seed.is_multiple_of(2) { Reports::OnFailure } else { Reports::LogOnly };
+    let (lines, _guard) = Lines::record();
 
+    let statuses = run_through_events(&mut rng, &jobs, reports, &ledger).await;
+
+    for line in lines.text().lines().filter(|line| line.contains("run ended without success")) {
+        let (_, job) = line.split_once(" job=").unwrap();
+        ledger.update(job[..2].parse().unwrap(), |entry| entry.times_logged += 1);
+    }
     let entries = ledger.0.lock().unwrap().clone();
     assert_eq!(statuses.len(), JOBS);
     for ((job, entry), status) in jobs.iter().zip(&entries).zip(statuses) {
-        let _case = case!(seed, job, entry, status);
-        assert_result_agrees(*job, entry, status.past[0].state);
+        let _case = case!(seed, reports, job, entry, status);
+        assert_result_agrees(*job, reports, entry, status.past[0].state);
     }
     entries
 }
@@ -272,16 +319,17 @@ fn check_seeds(seeds: std::ops::Range<u64>) {
     count("were repeated", |entry| entry.attempts > 1);
     count("were reported", |entry| !entry.alerted_by.is_empty());
     count("were cancelled", |entry| entry.is_cancelled);
+    count("passed a check after a failed one", |entry| entry.has_passed_later_check);
     count("stopped in a deploy", |entry| entry.stopped_in_deploy_of.is_some());
 }
 
 #[test]
 fn results_and_alerts_of_random_jobs_agree_with_their_work() {
-    check_seeds(0..4);
+    check_seeds(0..6);
 }
 
 #[test]
 #[ignore = "a sweep: `just deep` runs it"]
 fn results_and_alerts_of_many_random_jobs_agree_with_their_work() {
-    check_seeds(4..100);
+    check_seeds(6..100);
 }

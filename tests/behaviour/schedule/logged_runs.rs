@@ -1,0 +1,58 @@
+//! Without `on_failure`, the log is the only place that tells of a run which a deploy has cut.
+
+use std::future::pending;
+
+use super::*;
+use crate::support::{Lines, slow};
+
+/// Replaces a leader during the run of `work`. That leader exits as soon as its shutdown returns. From the shutdown on,
+/// `fault` hits its requests for the job's record. Returns how often the run is logged as ended without success.
+async fn logged_failures_after_deploy<Fut>(work: fn(Run) -> Fut, fault: Fault) -> usize
+where
+    Fut: Future<Output = WorkResult> + Send + 'static,
+{
+    let (lines, _guard) = Lines::record();
+    let [old, new] = scheduler().pair().await;
+    let job = Job::once("bill", at_second(3)).at_most_once();
+    let (_, old_release) = run_job(&old, job.clone(), work);
+    sleep(2_000).await;
+    let (schedule, _new_release) = run_job(&new, job, work);
+    sleep(5_000).await;
+
+    old.faults.set(move |call| if key_of(call).contains("#job#") { fault.clone() } else { slow(4, 4) });
+    shut_down(old_release).await.unwrap();
+    old.fail_keeper();
+    sleep(30_000).await;
+
+    assert_eq!(past_states(&schedule).await, ["interrupted"]);
+    lines.text().matches("run ended without success").count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_a_deploy_drops_is_logged_once() {
+    for fault in [Fault::Deliver, slow(0, 8), slow(0, 50), slow(50, 50), Fault::LoseResponse, Fault::LoseRequest] {
+        let _case = case!(fault);
+
+        assert_eq!(logged_failures_after_deploy(|_| pending(), fault).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_for_a_deploy_is_logged_once() {
+    for fault in [Fault::Deliver, slow(0, 50), Fault::LoseResponse] {
+        let _case = case!(fault);
+
+        assert_eq!(logged_failures_after_deploy(fail_when_cancelled, fault).await, 1);
+    }
+}
+
+/// The run stops just before the drain ends, so the process exits before it has the response to its write.
+#[tokio::test(start_paused = true)]
+async fn run_whose_end_is_recorded_as_its_leader_exits_is_logged_once() {
+    let stop_late = |run: Run| async move {
+        run.cancelled().await;
+        work_for(4_990).await
+    };
+
+    assert_eq!(logged_failures_after_deploy(stop_late, slow(0, 500)).await, 1);
+}
