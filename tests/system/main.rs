@@ -9,6 +9,7 @@ mod default_log;
 mod failing_connections;
 mod frozen_jobs;
 mod hostile;
+mod last_log_line;
 mod observability;
 mod outliving_work;
 mod partial_failures;
