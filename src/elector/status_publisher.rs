@@ -694,11 +694,17 @@ impl StatusPublisher {
     }
 
     fn on_released(&self, outcome: ReleaseOutcome) {
-        if outcome == ReleaseOutcome::Expired && self.term().is_some_and(|term| self.had_time_to_stop(&term)) {
-            self.advise(
+        if outcome == ReleaseOutcome::Expired
+            && let Some(term) = self.term()
+            && self.had_time_to_stop(&term)
+        {
+            self.advise(if term.state().is_within_hard_limit() {
                 "something still held a Leadership, a view of it or a guard at the drain deadline, so no release was \
-                 written: drop them when cancelled() fires, or use abort_on_drain_timeout(true)",
-            );
+                 written: drop them when cancelled() fires, or use abort_on_drain_timeout(true)"
+            } else {
+                "something still held a Leadership, a view of it or a guard when the lost lease ran out, so no release \
+                 was written: drop them when cancelled() fires"
+            });
         }
 
         let change = |facts: &mut Facts, status: &mut Status| {

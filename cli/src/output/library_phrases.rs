@@ -27,6 +27,16 @@ pub(super) fn replace_library_phrases(message: &str) -> String {
             "the lease ran out before this process could release it",
         ),
         (
+            "the work ignored its cancellation token, and was dropped when the lost lease ran out: return when \
+             cancelled() fires, or run its waits under guard(..)",
+            "the lease ran out before this process had finished cleaning up",
+        ),
+        (
+            "something still held a Leadership, a view of it or a guard when the lost lease ran out, so no release was \
+             written: drop them when cancelled() fires",
+            "the lease ran out before this process could release it",
+        ),
+        (
             "a wait that is shorter than the lease needs take_over_if_dead() to find out",
             "only a wait of a whole lease finds out",
         ),

@@ -330,3 +330,38 @@ async fn work_that_ignores_its_token_gets_advice_despite_an_earlier_pause() {
     assert_contains(log.text(), "the work ignored its cancellation token");
     assert_contains(log.text(), "something still held a Leadership");
 }
+
+#[tokio::test(start_paused = true)]
+async fn advice_names_the_drain_timeout_only_if_it_has_cut_the_work() {
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum End {
+        Handoff,
+        Outage,
+        OutageInDrain,
+    }
+
+    for end in [End::Handoff, End::Outage, End::OutageInDrain] {
+        let _case = case!(end);
+        let (log, _recording) = Lines::record();
+        let locks = candidate().await;
+        let elector = Elector::builder(&locks, "e").drain_timeout(seconds(20)).build().unwrap();
+        let _service = elector.run_in_background(|_| pending()).unwrap();
+        elector.wait_for_leadership().await.unwrap();
+        let view = elector.leadership().unwrap();
+
+        if end != End::Outage {
+            hand_off(&elector);
+            view.cancelled().await;
+        }
+        if end != End::Handoff {
+            cut(&locks.faults);
+        }
+        sleep(25_000).await;
+
+        let log = log.text();
+        assert_contains(&log, "the work ignored its cancellation token");
+        assert_contains(&log, "something still held a Leadership");
+        assert_eq!(log.contains("raise drain_timeout"), end == End::Handoff, "{log}");
+        assert_eq!(log.contains("abort_on_drain_timeout"), end == End::Handoff, "{log}");
+    }
+}

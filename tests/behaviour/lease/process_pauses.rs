@@ -190,7 +190,7 @@ async fn work_of_an_elector_makes_one_step_at_most_after_a_pause() {
             assert_eq!(service.elector().status().latest().last_end, Some(EndReason::Deadline));
         }
     }
-    assert_lacks(log.text(), "was dropped at the drain deadline");
+    assert_lacks(log.text(), "the work ignored its cancellation token");
 }
 
 #[tokio::test(start_paused = true)]

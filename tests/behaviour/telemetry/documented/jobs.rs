@@ -361,6 +361,7 @@ async fn outage_logs_one_warning_for_all_jobs_and_no_missed_drain_deadline() {
         within(60_000, service.shutdown()).await.unwrap();
 
         assert_times_logged(&lines, "drain deadline", 0..=0);
+        assert_times_logged(&lines, "lost lease ran out", 0..=0);
         assert_times_logged(&lines, "the record of a job can't be used", 1..=1);
     }
 }
