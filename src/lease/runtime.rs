@@ -36,7 +36,7 @@ where
     let sent = handle.clone();
     let thread = runtime.spawn_blocking(move || {
         // The order of these two matters: the handle is dropped first, as `LeaseState::work` expects.
-        let _thread = BlockingThread::new(&lease);
+        let _thread = BlockingThread::guarded(&lease);
         let kept = sent;
 
         // R9: the lease is checked again, because the work may have waited a long time for this thread.

@@ -63,6 +63,8 @@ pub(crate) struct Work {
     /// Whether a thread runs a closure of `guard_blocking`, or a poll of the work. Unlike a stored view, that proves that
     /// work goes on.
     pub(crate) has_blocking_thread: bool,
+    /// Whether one of those threads is of `guard_blocking`. The watchdog says nothing about such a thread.
+    pub(crate) has_guarded_thread: bool,
     /// Whether user code still has a handle of the lock, and so may act before it notices the end of the lease. A
     /// leadership counts as `in_progress` instead.
     pub(crate) handle_exists: bool,
@@ -80,6 +82,7 @@ impl Work {
     pub(crate) const NONE: Self = Self {
         in_progress: false,
         has_blocking_thread: false,
+        has_guarded_thread: false,
         handle_exists: false,
         ensured_until: None,
         ran_short: false,
@@ -383,9 +386,7 @@ impl Term {
             holder.work_ended(now);
             return TermStep::EndValidity;
         }
-        // What outlasts the thread may be a view that is only stored, so the lease is not renewed for it. Nor is it for
-        // unresponsive work, whose user has chosen a fast failover.
-        if self.has_begun_overtime() && (!work.has_blocking_thread || self.is_unresponsive(work.watchdog_fed, now)) {
+        if self.has_begun_overtime() && !self.deserves_overtime(work, now) {
             holder.abandon();
             return TermStep::EndValidity;
         }
@@ -413,6 +414,13 @@ impl Term {
                 TermStep::LogAbort
             }
         }
+    }
+
+    /// What outlasts the threads may be a view that is only stored, so the lease is not renewed for it. Nor is it for a
+    /// poll that has made the watchdog time out, because its user has chosen a fast failover.
+    fn deserves_overtime(&mut self, work: Work, now: Moment) -> bool {
+        let watchdog_fed = if work.has_guarded_thread { None } else { work.watchdog_fed };
+        work.has_blocking_thread && !self.is_unresponsive(watchdog_fed, now)
     }
 
     fn is_aborting(&self) -> bool {

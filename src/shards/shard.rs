@@ -37,7 +37,8 @@ pub(super) enum RunEvent {
     Saved { is_new: bool },
     /// The work has returned. Carries the error message if it failed.
     Returned(Option<String>),
-    /// The work was aborted beside a blocking thread, or its last such thread has ended after it was told to stop.
+    /// The work was aborted beside a blocking thread, or its first such thread has begun or its last one
+    /// has ended after the drain.
     ThreadsChanged,
     /// The last handle was dropped.
     Ended,
@@ -109,21 +110,33 @@ impl Drop for ShardInner {
 
 /// A thread that runs a closure of [`Shard::guard_blocking`], or one poll of the shard's work. The shard waits for it
 /// before it moves or restarts (G10).
-pub(super) struct ShardThread(Arc<ShardInner>);
+pub(super) struct ShardThread(Shard);
 
 impl ShardThread {
     pub(super) fn new(shard: &Shard) -> Self {
-        shard.0.run.blocking_threads.fetch_add(1, Ordering::SeqCst);
-        Self(Arc::clone(&shard.0))
+        let thread = Self(shard.clone());
+        let is_first = shard.0.run.blocking_threads.fetch_add(1, Ordering::SeqCst) == 0;
+        if is_first {
+            thread.report_change();
+        }
+        thread
+    }
+
+    /// The member cares only once the drain is over. Before that, each poll would wake it.
+    fn report_change(&self) {
+        let Self(shard) = self;
+        if shard.drain_left(Duration::ZERO).is_zero() {
+            shard.0.send(RunEvent::ThreadsChanged);
+        }
     }
 }
 
 impl Drop for ShardThread {
     fn drop(&mut self) {
-        let run = &self.0.run;
-        let was_last = run.blocking_threads.fetch_sub(1, Ordering::SeqCst) == 1;
-        if was_last && run.stopped.get().is_some() {
-            self.0.send(RunEvent::ThreadsChanged);
+        let Self(shard) = &*self;
+        let was_last = shard.0.run.blocking_threads.fetch_sub(1, Ordering::SeqCst) == 1;
+        if was_last {
+            self.report_change();
         }
     }
 }

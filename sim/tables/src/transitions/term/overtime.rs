@@ -62,7 +62,7 @@ fn watchdog_abort_and_loss_get_no_overtime() {
 }
 
 #[test]
-fn overtime_ends_when_the_watchdog_times_out() {
+fn overtime_of_a_poll_ends_when_the_watchdog_times_out() {
     const WATCHDOG: u64 = TIMEOUT + 500;
     const CONFIRMED: u64 = WATCHDOG + 1_000;
     let watchdog = TermPolicy { watchdog_timeout: Some(ms(WATCHDOG - 10)), ..policy() };
@@ -74,9 +74,12 @@ fn overtime_ends_when_the_watchdog_times_out() {
 
     let mut responsive = deadlocked.clone();
     responsive.on(WATCHDOG + 1, &WatchdogFed);
+    let mut guarded = deadlocked.clone();
+    guarded.work.has_guarded_thread = true;
 
     assert_eq!(deadlocked.on(CONFIRMED - 1, &Time), []);
     assert_eq!(deadlocked.on(CONFIRMED, &Time), [TermStep::EndValidity]);
     assert_eq!(deadlocked.holder.phase(), EXPIRED);
     assert_eq!(responsive.on(CONFIRMED, &Time), []);
+    assert_eq!(guarded.on(CONFIRMED, &Time), []);
 }
