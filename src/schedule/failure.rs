@@ -89,7 +89,10 @@ pub(super) type Callback = Arc<dyn Fn(JobFailure) -> BoxFuture<'static, ()> + Se
 
 /// The callback that the user has set with `ScheduleBuilder::on_failure`, if any, and its unfinished futures.
 #[derive(Clone)]
-pub(super) struct FailureCallback(Option<(Callback, Arc<FailureFutures>)>);
+pub(super) struct FailureCallback {
+    callback: Option<(Callback, Arc<FailureFutures>)>,
+    telemetry: JobTelemetry,
+}
 
 /// What only the process that has executed a run knows about that run.
 pub(super) struct LocalResult {
@@ -108,17 +111,24 @@ impl fmt::Debug for FailureCallback {
 
 impl FailureCallback {
     pub(super) fn new(callback: Option<Callback>, elector: &Elector, telemetry: &JobTelemetry) -> Self {
-        Self(callback.map(|callback| (callback, FailureFutures::new(elector, telemetry.clone()))))
+        let callback = callback.map(|callback| (callback, FailureFutures::new(elector, telemetry.clone())));
+        Self { callback, telemetry: telemetry.clone() }
     }
 
     /// Makes a stopped elector wait until the returned value is dropped. `None` if there is no callback.
     pub(super) fn reporter(&self) -> Option<Reporter> {
-        self.0.as_ref().map(|(_, futures)| futures.reporter())
+        self.callback.as_ref().map(|(_, futures)| futures.reporter())
     }
 
     /// Calls the callback, catches its panics, and spawns its future.
     pub(super) fn call(&self, job: &str, report: FailureReport, local: Option<LocalResult>) {
-        let Some((callback, futures)) = &self.0 else { return };
+        let Some((callback, futures)) = &self.callback else {
+            // Other failures are logged when the job's record shows them, which it never does for a removed job.
+            if matches!(report.cause, FailureCause::Removed { .. }) {
+                self.telemetry.run_of_removed_job(job, report.occurrence, REMOVED);
+            }
+            return;
+        };
         let FailureReport { occurrence, former_name, cause, attempts, host, reason: recorded_reason } = report;
 
         let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), local.as_ref());

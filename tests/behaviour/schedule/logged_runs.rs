@@ -56,3 +56,32 @@ async fn run_whose_end_is_recorded_as_its_leader_exits_is_logged_once() {
 
     assert_eq!(logged_failures_after_deploy(stop_late, slow(0, 500)).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn run_that_a_deploy_drops_with_its_job_is_logged_once() {
+    let (lines, _guard) = Lines::record();
+    let [old, new] = scheduler().pair().await;
+    let (_, old_release) = run_job(&old, Job::once("bill", at_second(3)).at_most_once(), |_| pending());
+    sleep(7_000).await;
+
+    shut_down(old_release).await.unwrap();
+    old.fail_keeper();
+    let _new_release = run_job(&new, every_minute("other"), quick);
+    sleep(30_000).await;
+
+    assert_eq!(lines.text().matches("run ended without success name=e job=bill").count(), 1, "{}", lines.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_a_pause_drops_is_recorded_and_logged_without_a_next_leader() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let (schedule, service) = run_job(&locks, Job::once("bill", at_second(3)).at_most_once(), |_| pending());
+    sleep(7_000).await;
+
+    service.elector().pause().await;
+    sleep(5_000).await;
+
+    assert_eq!(past_states(&schedule).await, ["interrupted"]);
+    assert_eq!(lines.text().matches("run ended without success").count(), 1);
+}
