@@ -100,6 +100,8 @@ async fn freeze_one_process(freezes: usize) -> Vec<AfterFreeze> {
         let mut fetch = accept_run(&publisher).await;
         let task = accept_run(&spawner).await;
 
+        // A freeze in the middle of a poll can't keep that poll from going on, so the runs get time to wait.
+        sleep(Duration::from_millis(200)).await;
         kill_process(pid, Signal::STOP).unwrap();
         sleep(Timing::aggressive().lease() + Duration::from_millis(500)).await;
         // The write fails if a busy host has ended the term before the freeze.

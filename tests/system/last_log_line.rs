@@ -16,7 +16,7 @@ async fn program_subprocess() {
     let Ok(call) = std::env::var(CALL_VARIABLE) else { return };
     // The telemetry thread falls behind, as on a busy host.
     let slow_stderr = || {
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(5));
         std::io::stderr()
     };
     tracing_subscriber::fmt().with_ansi(false).with_writer(slow_stderr).init();
