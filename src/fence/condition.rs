@@ -137,7 +137,7 @@ impl FenceCondition {
             ));
         }
 
-        let targets = parts.update.as_deref().map_or(vec![], |update| Clauses::of(update).targets);
+        let targets = parts.update.as_deref().map_or(vec![], |update| Clauses::of(update).targets());
         let is_fence_attribute = |target: &&str| *target == name || parts.attribute_names.get(*target) == Some(name);
         let changes_attribute = targets.iter().any(is_fence_attribute);
         if parts.has_attribute || changes_attribute {

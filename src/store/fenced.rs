@@ -3,6 +3,8 @@
 //! This reads only as much of DynamoDB's language as it needs: where the clauses of an update begin, and what they
 //! change. DynamoDB itself checks the rest.
 
+use std::collections::HashMap;
+
 /// A word of an expression, including the `#` or `:` of a placeholder, or a single punctuation character.
 struct Lexeme<'a> {
     text: &'a str,
@@ -43,63 +45,125 @@ fn is_keyword(word: &str) -> bool {
     ["SET", "REMOVE", "ADD", "DELETE"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
-/// The result of parsing an update expression: where an assignment can be added, and which attributes are changed.
-#[derive(Debug, PartialEq, Eq)]
+/// One of the comma-separated parts of a clause, such as `a = :a` in `SET a = :a, b = :b`.
+#[derive(Debug)]
+struct Action<'a> {
+    /// The keyword of its clause. Empty if the update does not begin with a keyword.
+    keyword: &'a str,
+    words: Vec<&'a str>,
+}
+
+impl Action<'_> {
+    /// Whether a second application changes nothing. `names` has the names for which the placeholders stand.
+    fn is_idempotent(&self, names: &HashMap<String, String>) -> bool {
+        let path_length = self.path_length();
+        let (path, rest) = self.words.split_at(path_length);
+        if path.is_empty() {
+            return false;
+        }
+
+        // A list index is left in `rest`, and so matches no case. That is intended, because a removal shifts the later
+        // elements, and an index beyond the end appends to the list.
+        match (self.keyword.to_ascii_uppercase().as_str(), rest) {
+            ("REMOVE", []) => true,
+            ("SET", ["=", value]) | ("DELETE", [value]) => is_value(value),
+            ("SET", ["=", "if_not_exists", "(", tested_path @ .., ",", value, ")"]) => {
+                is_value(value) && resolved(tested_path, names) == resolved(path, names)
+            }
+            _ => false,
+        }
+    }
+
+    /// How many of the first words form a path into maps, such as `a.#b.c`.
+    fn path_length(&self) -> usize {
+        if !self.words.first().is_some_and(|word| is_name(word)) {
+            return 0;
+        }
+
+        let mut length = 1;
+        while let [".", name, ..] = self.words[length..]
+            && is_name(name)
+        {
+            length += 2;
+        }
+        length
+    }
+}
+
+fn is_value(word: &str) -> bool {
+    word.starts_with(':')
+}
+
+fn is_name(word: &str) -> bool {
+    word.starts_with(starts_word) && !is_value(word)
+}
+
+/// The words of a path, with each placeholder replaced by its name.
+fn resolved<'a>(path: &[&'a str], names: &'a HashMap<String, String>) -> Vec<&'a str> {
+    path.iter().map(|word| names.get(*word).map_or(*word, String::as_str)).collect()
+}
+
+/// The result of parsing an update expression: where an assignment can be added, and what the update does.
+#[derive(Debug)]
 pub(crate) struct Clauses<'a> {
     /// The byte offset after the keyword `SET`. `None` if the update has no `SET` clause.
     after_set: Option<usize>,
-    /// The attributes that the update changes, as names or placeholders of names.
-    pub(crate) targets: Vec<&'a str>,
+    actions: Vec<Action<'a>>,
 }
 
 impl<'a> Clauses<'a> {
     pub(crate) fn of(update: &'a str) -> Self {
         let mut after_set = None;
-        let mut targets = Vec::new();
+        let mut actions = Vec::new();
 
+        let mut keyword = "";
         let mut depth = 0_usize;
         // A clause begins at the start or after a complete operand. Anywhere else, a word such as `SET` is the name of
         // an attribute.
         let mut clause_may_begin = true;
-        // The first word after a keyword, or after a comma outside of brackets, is an attribute that the update
-        // changes.
-        let mut next_word_is_target = false;
 
         for Lexeme { text, end } in lexemes(update) {
+            if depth == 0 && clause_may_begin && is_keyword(text) {
+                keyword = text;
+                if after_set.is_none() && keyword.eq_ignore_ascii_case("SET") {
+                    after_set = Some(end);
+                }
+                actions.push(Action { keyword, words: Vec::new() });
+                clause_may_begin = false;
+                continue;
+            }
+
             match text {
-                "(" | "[" => {
-                    depth += 1;
-                    clause_may_begin = false;
-                }
-                ")" | "]" => {
-                    depth = depth.saturating_sub(1);
-                    clause_may_begin = true;
-                }
-                "," => {
-                    clause_may_begin = false;
-                    if depth == 0 {
-                        next_word_is_target = true;
-                    }
-                }
-                punctuation if !punctuation.starts_with(starts_word) => clause_may_begin = false,
-                keyword if clause_may_begin && depth == 0 && is_keyword(keyword) => {
-                    if after_set.is_none() && keyword.eq_ignore_ascii_case("SET") {
-                        after_set = Some(end);
-                    }
-                    clause_may_begin = false;
-                    next_word_is_target = true;
-                }
-                word => {
-                    clause_may_begin = true;
-                    if next_word_is_target {
-                        targets.push(word);
-                        next_word_is_target = false;
-                    }
-                }
+                "(" | "[" => depth += 1,
+                ")" | "]" => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            clause_may_begin = matches!(text, ")" | "]") || text.starts_with(starts_word);
+
+            if depth == 0 && text == "," {
+                actions.push(Action { keyword, words: Vec::new() });
+            } else if let Some(action) = actions.last_mut() {
+                action.words.push(text);
+            } else {
+                actions.push(Action { keyword, words: vec![text] });
             }
         }
 
-        Self { after_set, targets }
+        Self { after_set, actions }
+    }
+
+    /// The attributes that the update changes, as names or placeholders of names.
+    pub(crate) fn targets(&self) -> Vec<&'a str> {
+        self.actions.iter().filter_map(|action| action.words.first().copied()).collect()
+    }
+
+    /// Whether a second application of the update leaves the item as the first one has left it. `names` has the names
+    /// for which the placeholders stand.
+    ///
+    /// The actions can be judged separately, because an idempotent action reads at most the path that it changes, and
+    /// DynamoDB refuses an update in which two actions change overlapping paths.
+    pub(crate) fn is_idempotent(&self, names: &HashMap<String, String>) -> bool {
+        self.actions.iter().all(|action| action.is_idempotent(names))
     }
 }
 
@@ -116,23 +180,6 @@ pub(crate) fn and_set(update: Option<&str>, assignment: &str) -> String {
         Some(offset) => format!("{} {assignment},{}", &update[..offset], &update[offset..]),
         None => format!("{update} SET {assignment}"),
     }
-}
-
-/// Whether `update` is empty, or has the form `SET name = :value, …`, so that it gives the same result each time. A name
-/// may be a path into maps, but not into a list, because an index beyond the end of a list appends to it.
-pub(crate) fn sets_only_values(update: &str) -> bool {
-    let words: Vec<&str> = lexemes(update).iter().map(|lexeme| lexeme.text).collect();
-    let Some((keyword, assignments)) = words.split_first() else { return true };
-
-    keyword.eq_ignore_ascii_case("SET") && assignments.split(|word| *word == ",").all(assigns_value)
-}
-
-/// Whether `words` have the form `name = :value`, or `name.name = :value` with any number of names.
-fn assigns_value(words: &[&str]) -> bool {
-    let [path @ .., "=", value] = words else { return false };
-    let is_name = |words: &[&str]| matches!(words, [name] if name.starts_with(starts_word));
-
-    value.starts_with(':') && path.split(|word| *word == ".").all(is_name)
 }
 
 /// Whether the parentheses in `condition` match. Only then does the condition stay one operand when it is put in
@@ -217,33 +264,66 @@ mod tests {
             ("SET remove = :x, add_ = remove REMOVE delete", vec!["remove", "add_", "delete"]),
             ("", vec![]),
         ] {
-            assert_eq!(Clauses::of(update).targets, targets, "{update}");
+            assert_eq!(Clauses::of(update).targets(), targets, "{update}");
+        }
+    }
+
+    fn is_idempotent(update: &str) -> bool {
+        let names = HashMap::from([("#a".to_owned(), "a".to_owned()), ("#dotted".to_owned(), "a.b".to_owned())]);
+        Clauses::of(update).is_idempotent(&names)
+    }
+
+    #[test]
+    fn idempotent_updates_are_recognised() {
+        for update in [
+            "",
+            " \n",
+            "SET a = :a",
+            "set #a=:a,b = :b",
+            "SET a.#b.c = :add",
+            "SET remove = :x",
+            "SET a = :a, remove = :x REMOVE add",
+            "REMOVE a, b.c SET n = :n DELETE tags :t, b.tags :t",
+            "SET a.b = if_not_exists(a.b, :v), c = :c",
+            "SET #a.b = if_not_exists(a.b, :v) REMOVE c",
+        ] {
+            assert!(is_idempotent(update), "{update}");
         }
     }
 
     #[test]
-    fn only_assignments_of_values_are_recognised_as_such() {
-        for update in ["", " \n", "SET a = :a", "set #a=:a,b = :b", "SET a.#b.c = :add", "SET remove = :x"] {
-            assert!(sets_only_values(update), "{update}");
-        }
+    fn counters_copies_and_list_indexes_are_not_idempotent() {
         for update in [
             "ADD n :one",
-            "REMOVE a",
-            "SET a = b",
-            "SET a = #b",
+            "ADD n :one SET a = :a",
+            "SET a = :a ADD n :one",
+            "REMOVE a ADD n :one",
+            "DELETE tags :t ADD n :one",
             "SET a = a + :one",
             "SET a = :one + a",
+            "SET a = if_not_exists(a, :zero) + :one",
+            "SET a = if_not_exists(a, :zero) + if_not_exists(a, :one)",
             "SET a = :a, l = list_append(l, :b)",
+            "SET a = b",
+            "SET a = #b",
             "SET a = if_not_exists(b, :b)",
+            "SET a = if_not_exists(a, b)",
+            "SET a = if_not_exists(a.b, :b)",
+            "SET a.b = if_not_exists(#dotted, :b)",
             "SET l[3] = :a",
+            "SET l[3] = if_not_exists(l[3], :a)",
             "SET a.l[3].b = :a",
-            "SET a = :a ADD n :one",
             "SET a = :a REMOVE l[0]",
-            "ADD n :one SET a = :a",
-            "SET a = :a,",
-            "SET",
+            "DELETE l[0] :t",
         ] {
-            assert!(!sets_only_values(update), "{update}");
+            assert!(!is_idempotent(update), "{update}");
+        }
+    }
+
+    #[test]
+    fn malformed_updates_are_not_idempotent() {
+        for update in ["SET", "SET a = :a,", "SET = :a", "REMOVE", "REMOVE a.", "DELETE :t", "a = :a", "APPEND l :a"] {
+            assert!(!is_idempotent(update), "{update}");
         }
     }
 
@@ -353,10 +433,10 @@ mod tests {
             let merged = and_set(Some(&theirs), OURS);
             prop_assert_eq!(&merged, &write(&expected));
             prop_assert_eq!(merged.matches(OURS).count(), 1);
-            let mut targets = Clauses::of(&theirs).targets;
+            let mut targets = Clauses::of(&theirs).targets();
             targets.push("#f");
             targets.sort_unstable();
-            let mut after = Clauses::of(&merged).targets;
+            let mut after = Clauses::of(&merged).targets();
             after.sort_unstable();
             prop_assert_eq!(after, targets, "only our attribute is changed in addition");
         }

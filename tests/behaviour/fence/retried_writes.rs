@@ -10,12 +10,13 @@ use aws_sdk_dynamodb::config::retry::{RetryConfig, RetryPartition};
 use aws_sdk_dynamodb::config::timeout::TimeoutConfig;
 use aws_sdk_dynamodb::config::{BehaviorVersion, Credentials, Region, SharedCredentialsProvider};
 use aws_sdk_dynamodb::operation::transact_write_items::builders::TransactWriteItemsFluentBuilder;
+use aws_sdk_dynamodb::operation::update_item::UpdateItemOutput;
 use aws_sdk_dynamodb::operation::update_item::builders::UpdateItemFluentBuilder;
 use aws_sdk_dynamodb::types::{AttributeValue, ReturnValue, TransactWriteItem, Update};
 use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture};
 use aws_smithy_runtime_api::client::result::ConnectorError;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{Embedded, ErrorKind, Fence, Fenced};
+use dynamo_elector::{Embedded, Error, ErrorKind, Fence, Fenced};
 use hyper_util::rt::TokioExecutor;
 use tokio::net::TcpSocket;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use super::user_table::{TABLE, UserTable};
 use crate::checks::{assert_contains, assert_error, assert_in_range, assert_matches, case};
 use crate::fixture::{TestClient, candidate, fence_record};
 use crate::setup::new_elector;
-use crate::support::{between, number, refusal, seconds, sleep, slow, text, within};
+use crate::support::{Item, between, number, refusal, seconds, sleep, slow, text, within};
 
 /// The limit that the documentation of `send` and `transact` states.
 const MAX_ATTEMPTS: u64 = 8;
@@ -166,27 +167,92 @@ async fn add_counts_once_after_a_lost_response() {
     }
 }
 
+/// Stores an item with a number, a list, a map and a set, and sends a fenced update of it. Returns the outcome, and the
+/// item afterwards. `expression` may use `#n` for the name `n`, and the values `:one`, `:list` and `:tag`.
+async fn update_sample_item(counter: &Counter, expression: &str) -> (Result<Fenced<UpdateItemOutput>, Error>, Item) {
+    let list = AttributeValue::L(vec![number(7), number(8)]);
+    let map = AttributeValue::M([("stale".to_owned(), number(7))].into());
+    let tag = AttributeValue::Ss(vec!["a".to_owned()]);
+    let put = counter.table.put_request("counter").item("n", number(5)).item("l", list.clone());
+    put.item("info", map).item("tags", tag.clone()).send().await.unwrap();
+
+    // DynamoDB refuses placeholders that the expression does not use.
+    let mut update = counter.update().update_expression(expression);
+    for (placeholder, value) in [(":one", number(1)), (":list", list), (":tag", tag)] {
+        if expression.contains(placeholder) {
+            update = update.expression_attribute_values(placeholder, value);
+        }
+    }
+    if expression.contains("#n") {
+        update = update.expression_attribute_names("#n", "n");
+    }
+
+    let outcome = counter.fence.condition().send(update).await;
+    (outcome, counter.table.read("counter").await.unwrap())
+}
+
+async fn item_after_one_attempt(expression: &str) -> Item {
+    let counter = Counter::through(Embedded::client).await;
+    let (outcome, item) = update_sample_item(&counter, expression).await;
+    assert_matches!(outcome, Ok(Fenced::Applied(_)));
+    item
+}
+
+#[tokio::test(start_paused = true)]
+async fn idempotent_update_is_retried_after_a_lost_response() {
+    let expressions = [
+        "SET m = :one REMOVE n",
+        "remove n, info.stale",
+        "DELETE tags :tag",
+        "SET created = if_not_exists(created, :one)",
+        "SET #n = if_not_exists(n, :one)",
+        "DELETE tags :tag SET info.added=if_not_exists(info.added,:one), m = :one REMOVE info.stale, l",
+    ];
+    for expression in expressions {
+        let expected = item_after_one_attempt(expression).await;
+
+        for loss in LOSSES {
+            let _case = case!(expression, loss);
+            let counter = Counter::new(loss, 1).await;
+
+            let (outcome, item) = update_sample_item(&counter, expression).await;
+
+            assert_matches!(outcome, Ok(Fenced::Applied(_)));
+            assert_eq!(item, expected);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn update_that_depends_on_the_item_is_not_retried_after_a_lost_response() {
     let expressions = [
         "SET n = n + :one",
         "SET n = if_not_exists(n, :one) - :one",
         "SET m = n, n = :one",
+        "SET m = n REMOVE n",
+        "SET m = if_not_exists(n, :one) REMOVE n",
+        "SET m = if_not_exists(m, n) REMOVE n",
         "SET m = :one ADD n :one",
+        "REMOVE m ADD n :one DELETE tags :tag",
+        "SET l = list_append(if_not_exists(l, :list), :list)",
         "SET l[5] = :one",
+        "SET l[5] = if_not_exists(l[5], :one)",
         "SET m = :one REMOVE l[0]",
+        "REMOVE m, l[0]",
     ];
     for expression in expressions {
-        let _case = case!(expression);
-        let faults = first_fault(Fault::LoseResponse);
-        let counter = Counter::with_faults(&faults, 1).await;
-        let list = AttributeValue::L(vec![number(7), number(8)]);
-        counter.table.put_request("counter").item("n", number(5)).item("l", list).send().await.unwrap();
+        let expected = item_after_one_attempt(expression).await;
 
-        let outcome = counter.fence.condition().send(counter.update_with_one(expression)).await;
+        for loss in LOSSES {
+            let _case = case!(expression, loss);
+            // A second attempt would get its response.
+            let counter = Counter::new(loss, 1).await;
 
-        assert_error(outcome, ErrorKind::Unavailable, MAY_BE_APPLIED);
-        assert_eq!(faults.calls().len(), 1);
+            let (outcome, item) = update_sample_item(&counter, expression).await;
+
+            assert_error(outcome, ErrorKind::Unavailable, MAY_BE_APPLIED);
+            assert_eq!(item, expected);
+        }
     }
 }
 
