@@ -11,7 +11,10 @@ use tokio::time::Instant;
 use super::user_table::Outcome::{Applied, ConditionFailed, InvalidRequest, PartsFailed};
 use super::user_table::{TABLE, UserTable, check_part, new_put, outcome, put_part};
 use super::{is_seal, on_seals, transaction_conflict};
-use crate::checks::{Requests, assert_contains, assert_in_range, assert_invalid, assert_matches, assert_valid, case};
+use crate::checks::{
+    Requests, assert_contains, assert_error, assert_in_range, assert_invalid, assert_lacks, assert_matches,
+    assert_valid, case,
+};
 use crate::fixture::{candidate, fence_record};
 use crate::setup::{Attribute, FenceRecordLoss, new_elector, put_fence_record};
 use crate::support::{Item, Lines, cut, delete, key_of, kind, millis, number, seconds, sleep, text, within};
@@ -455,11 +458,21 @@ async fn error_of_a_deposed_writer_says_that_its_write_may_be_stored() {
     };
     let (retried, _) = tokio::join!(old.send(lossy_table.set_request("a", "by_old", "x")), write_before_retry);
 
-    let error = retried.unwrap().unless_deposed().unwrap_err();
-    assert_contains(error, "an earlier attempt may have been applied");
+    assert_error(retried, ErrorKind::NotHeld, "may have been applied");
     let stored = table.read("a").await.unwrap();
     assert!(stored.contains_key("by_old"), "{stored:?}");
     assert!(stored.contains_key("by_new"), "{stored:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_a_refused_first_attempt_does_not_say_that_it_may_be_stored() {
+    let table = UserTable::new().await;
+    let (deposed, newer) = deposed_and_newer(&table.engine, FencingTokens::LockRecord).await;
+    assert_eq!(table.fenced_put(&newer.fence().condition(), "a", "new").await, Applied);
+
+    let outcome = deposed.fence().condition().send(table.put_request("a")).await.unwrap();
+
+    assert_lacks(outcome.unless_deposed().unwrap_err(), "may have been applied");
 }
 
 #[test]

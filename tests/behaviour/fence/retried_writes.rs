@@ -25,7 +25,7 @@ use super::transaction_conflict;
 use super::user_table::{TABLE, UserTable};
 use crate::checks::{assert_contains, assert_error, assert_in_range, assert_matches, case};
 use crate::fixture::{TestClient, candidate, fence_record};
-use crate::setup::new_elector;
+use crate::setup::{new_elector, put_fence_record};
 use crate::support::{Item, between, number, refusal, seconds, sleep, slow, text, within};
 
 /// The limit that the documentation of `send` and `transact` states.
@@ -317,8 +317,35 @@ async fn retry_after_a_lost_request_reports_a_newer_term() {
 
     let outcome = counter.fence.condition().send(counter.update_with_one("SET n = :one")).await;
 
-    assert_matches!(outcome, Ok(Fenced::Deposed));
+    assert_error(outcome, ErrorKind::NotHeld, "larger fencing token");
     assert_eq!(faults.calls().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_throttling_reports_a_newer_term_as_deposed() {
+    let counter = Counter::with_faults(&first_fault(Fault::Throttle), 1).await;
+    let newer_token = number(counter.fence.number() + 1);
+    counter.table.put_request("counter").item("fencingToken", newer_token).send().await.unwrap();
+
+    let outcome = counter.fence.condition().send(counter.update_with_one("SET n = :one")).await;
+
+    assert_matches!(outcome, Ok(Fenced::Deposed));
+}
+
+/// DynamoDB answers the retry of an applied transaction without checking its conditions again.
+#[tokio::test(start_paused = true)]
+async fn applied_transaction_is_not_reported_as_deposed() {
+    let counter = Counter::new(Loss::NoResponse, 1).await;
+    let begin_newer_term = async {
+        sleep(500).await;
+        put_fence_record(&counter.table.engine, number(counter.fence.number() + 1)).await;
+    };
+
+    let (outcome, ()) = tokio::join!(counter.fence.transact(counter.add_one_in_transaction()), begin_newer_term);
+
+    assert_matches!(outcome, Ok(Fenced::Applied(_)));
+    assert_matches!(counter.fence.transact(counter.add_one_in_transaction()).await, Ok(Fenced::Deposed));
+    assert_eq!(counter.value().await, 1);
 }
 
 #[tokio::test(start_paused = true)]
