@@ -47,7 +47,8 @@ pub enum ErrorKind {
     /// A leader or a candidate has not followed the instruction of an operator, and will not. The message says why.
     Refused,
     /// The work of [`Acquire::run`](crate::Acquire::run) returned an error, or an elector's work failed or panicked
-    /// while [`stop_after_failure`](crate::ElectorBuilder::stop_after_failure) is set. The source is the work's error.
+    /// while [`stop_after_failure`](crate::ElectorBuilder::stop_after_failure) is set. The source is the work's error,
+    /// which `{:#}` and `{:?}` print too.
     WorkFailed,
     /// The elector already runs, or an earlier [`Leadership`](crate::Leadership) of it still exists.
     Busy,
@@ -253,22 +254,51 @@ impl Error {
     pub fn holder(&self) -> Option<&str> {
         self.holder.as_deref()
     }
+
+    /// The text of the work's error with its causes, if work has failed. Unlike other messages, that of failed work
+    /// leaves its cause to the source, because `anyhow` and loggers would print the same text twice.
+    fn work_failure(&self) -> Option<String> {
+        if self.kind != ErrorKind::WorkFailed {
+            return None;
+        }
+        std::error::Error::source(self).map(error_chain)
+    }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&self.message)?;
+        if f.alternate()
+            && let Some(failure) = self.work_failure()
+        {
+            write!(f, ": {failure}")?;
+        }
+        Ok(())
     }
 }
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.kind, self.message)?;
-        if let Some(source) = &self.source {
+        if let Some(failure) = self.work_failure() {
+            write!(f, " ({failure})")?;
+        } else if let Some(source) = &self.source {
             write!(f, " ({})", without_session_token(&source.to_string()))?;
         }
         Ok(())
     }
+}
+
+/// An error and its sources, at full length, but [without the session token](without_session_token).
+pub(crate) fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+    // Enough to reach the innermost error of a chain of credentials providers, which names the cause.
+    const MAX_ERRORS: usize = 8;
+
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    let messages = chain.take(MAX_ERRORS).map(|error| without_session_token(&error.to_string()));
+    let mut messages: Vec<String> = messages.collect();
+    messages.dedup();
+    messages.join(": ")
 }
 
 /// Cuts a message off after the name of the header that carries the AWS session token. A refusal of a signature repeats

@@ -62,7 +62,7 @@ pub(crate) use client::Store;
 pub(crate) use error_text::shortened;
 #[cfg(any(feature = "schedule", feature = "shards"))]
 pub(crate) use error_text::truncated;
-pub(crate) use error_text::{breaks_a_line, error_chain, safe_source};
+pub(crate) use error_text::{breaks_a_line, safe_source};
 pub(crate) use fenced::{Clauses, and, and_set, is_balanced};
 pub(crate) use format::fields::{DataChange, RecordFields, TokenChange, Written, check_data};
 pub(crate) use format::instructions::{check_instruction, check_text};

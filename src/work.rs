@@ -8,9 +8,8 @@ use std::{pin::Pin, time::Duration};
 use futures::FutureExt;
 use tokio::task::coop::unconstrained;
 
-use crate::error::{BoxError, Error, ErrorKind, without_session_token};
+use crate::error::{BoxError, Error, ErrorKind, error_chain, without_session_token};
 use crate::panics::{catch_panic, catch_panic_message, panic_text};
-use crate::store::error_chain;
 
 /// The result of your work, which may fail with any error.
 ///
@@ -85,7 +84,7 @@ impl Failure {
     /// Converts the failure to a `WorkFailed` error, with the work's own error as its source.
     pub(crate) fn into_error(mut self) -> Error {
         let source = self.take_source();
-        Error::new(ErrorKind::WorkFailed, format!("the work failed: {}", self.why)).with_source(source)
+        Error::new(ErrorKind::WorkFailed, "the work ended in failure").with_source(source)
     }
 }
 

@@ -318,9 +318,9 @@ impl Lock {
             // There is no heartbeat period that the lease has to fit.
             Renewal::OnDemand => self.settings().timing.at_most(lease),
         };
-        timing.with_lease(lease).map_err(|error| {
-            Error::new(ErrorKind::InvalidInput, format!("the lease can't be {lease:?}: {error}")).with_source(error)
-        })
+        timing
+            .with_lease(lease)
+            .map_err(|error| Error::new(ErrorKind::InvalidInput, format!("the lease can't be {lease:?}: {error}")))
     }
 
     async fn send_heartbeat(&self, data: Option<DataChange>, lease: Option<LeaseChange>) -> Result<(), Error> {

@@ -12,10 +12,10 @@ use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINI
 use super::run::run_id;
 use super::time::system_time;
 use crate::elector::Elector;
-use crate::error::BoxError;
+use crate::error::{BoxError, error_chain};
 use crate::panics::catch_panic_message;
 use crate::protocol::EndReason;
-use crate::store::{error_chain, truncated};
+use crate::store::truncated;
 use crate::work::Outcome;
 
 /// The log gets at most this many characters of a run's error.

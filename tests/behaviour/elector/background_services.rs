@@ -223,7 +223,7 @@ async fn stop_after_failure_returns_panic_of_service() {
     let running = elector.start(service).unwrap();
     let error = wait_at_most(10_000, "the service to stop", running.join()).await.unwrap_err();
 
-    assert_contains(&error, "injected panic in on_elected");
+    assert_contains(format!("{error:#}"), "injected panic in on_elected");
     assert_eq!(log.lines(), ["elected 1", "demoted 1 work_failed", "released 1 work_failed"]);
 }
 
@@ -496,7 +496,7 @@ async fn panic_while_creating_work_counts_as_failure() {
     let error = wait_at_most(5_000, "`run` to return", elector.run(work)).await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::WorkFailed);
-    assert_contains(&error, "injected panic before the future exists");
+    assert_contains(format!("{error:#}"), "injected panic before the future exists");
     assert_eq!(elector.status().latest().last_end, Some(EndReason::WorkFailed));
 }
 

@@ -5,7 +5,7 @@ use std::io;
 
 use aws_sdk_dynamodb::Client;
 use dynamo_elector::testing::{Fault, Faults};
-use dynamo_elector::{ErrorKind, Fenced, FencingTokens, LockClient};
+use dynamo_elector::{Elector, ErrorKind, Fenced, FencingTokens, LockClient};
 use futures::StreamExt;
 use serde_json::json;
 
@@ -203,4 +203,31 @@ async fn error_of_unanswered_request_has_io_timeout_as_source() {
         let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
         assert_eq!(source.map(io::Error::kind), Some(io::ErrorKind::TimedOut), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_failed_work_prints_each_cause_once() {
+    let locks = lock_user().await;
+    let fail = || Err(anyhow::anyhow!("no disk").context("no report").into());
+    let elector = Elector::builder(&locks, "e").stop_after_failure(true).build().unwrap();
+
+    let of_elector = elector.run(async |_| fail()).await.unwrap_err();
+    let of_lock = locks.acquire("job").run(async |_| fail()).await.unwrap_err();
+
+    for error in [of_elector, of_lock] {
+        let in_anyhow = anyhow::Error::new(error.clone());
+        assert_eq!(format!("{in_anyhow:#}"), "the work ended in failure: no report: no disk");
+        assert_eq!(format!("{error:#}"), "the work ended in failure: no report: no disk");
+        assert_eq!(format!("{error:?}"), "WorkFailed: the work ended in failure (no report: no disk)");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_an_unfit_lease_prints_its_cause_once() {
+    let locks = lock_user().await;
+    let lock = locks.acquire("job").await.unwrap();
+
+    let error = lock.set_lease(millis(1)).await.unwrap_err();
+
+    assert_eq!(format!("{:#}", anyhow::Error::new(error.clone())), error.to_string());
 }

@@ -95,7 +95,7 @@ async fn error_messages_match_documentation() {
     errors.extend(elector_and_client_errors().await);
 
     let is_listed = |row: &str| include_str!("messages.txt").lines().any(|line| line.starts_with(row));
-    let rows = errors.iter().map(|error| format!("| `{}` | {error} |", error.kind().as_str()));
+    let rows = errors.iter().map(|error| format!("| `{}` | {error:#} |", error.kind().as_str()));
     let missing: Vec<String> = rows.filter(|row| !is_listed(row)).collect();
     assert!(missing.is_empty(), "messages.txt should have rows that begin with:\n{}", missing.join("\n"));
 

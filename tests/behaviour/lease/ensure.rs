@@ -220,7 +220,7 @@ async fn ensure_for_longer_than_the_lease_fails_the_work_and_is_no_loss() {
     let error = locks.acquire("job").run(async |lock| Ok(lock.ensure(seconds(3_600))?)).await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::WorkFailed, "{error}");
-    assert_contains(error, "only certain");
+    assert_contains(format!("{error:#}"), "only certain");
     let record = locks.get("job").await.unwrap().unwrap();
     assert_eq!(record.end_reason(), Some(EndReason::Resigned));
 }
