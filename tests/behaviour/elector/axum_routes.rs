@@ -6,11 +6,12 @@ use axum::http::{Request, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
 use dynamo_elector::web::{self, LeaderOnly, leader_only};
-use dynamo_elector::{Elector, LockClient};
+use dynamo_elector::{Elector, ElectorSet, LockClient};
 use tower::ServiceExt;
 
-use crate::checks::{assert_contains, wait_for};
+use crate::checks::{assert_contains, case, wait_for};
 use crate::fixture::candidate;
+use crate::setup::new_elector;
 use crate::support::{Idle, cut, sleep};
 
 /// A handler that only the leader runs. It responds with the fencing token.
@@ -87,6 +88,21 @@ async fn probes_distinguish_liveness_from_readiness() {
     let health: serde_json::Value = serde_json::from_slice(&body).unwrap();
     let problem = health["e"]["problems"][0].as_str().unwrap_or_else(|| panic!("no problem is listed in {health}"));
     assert_contains(problem, "has not answered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_of_a_set_report_the_newest_member_of_a_name() {
+    let locks = candidate().await;
+    let set = ElectorSet::new(&locks);
+    let stopped = set.elector("tenant").start().unwrap().into_elector();
+    stopped.shutdown().await;
+    let newest = set.elector("tenant").start().unwrap().into_elector();
+    newest.wait_for_leadership().await.unwrap();
+
+    let probes: Router = web::probes(set);
+    let readiness = probes.oneshot(Request::get("/readyz").body(Body::empty()).unwrap()).await.unwrap();
+
+    assert_eq!(readiness.status(), StatusCode::OK);
 }
 
 #[tokio::test(start_paused = true)]

@@ -310,6 +310,21 @@ async fn name_of_election_includes_its_sort_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn elector_set_returns_the_newest_member_of_a_name() {
+    let locks = candidate().await;
+    let set = ElectorSet::new(&locks);
+    let stopped = set.elector("tenant").start().unwrap().into_elector();
+    stopped.wait_for_leadership().await.unwrap();
+    stopped.shutdown().await;
+    assert_eq!(set.get("tenant").unwrap().status().latest().role, Role::Stopped(StopReason::ShutDown));
+
+    let newest = set.elector("tenant").start().unwrap().into_elector();
+    newest.wait_for_leadership().await.unwrap();
+
+    assert_eq!(set.get("tenant").unwrap().status().latest().role, Role::Leader);
+}
+
+#[tokio::test(start_paused = true)]
 async fn advertised_data_is_limited_and_hidden_from_debug() {
     let locks = candidate().await;
     let elector = Elector::builder(&locks, "e").advertise("secret").build().unwrap();
