@@ -166,6 +166,14 @@ struct CampaignState {
     claims_from: Moment,
 }
 
+#[cfg(feature = "axum")]
+impl Elector {
+    /// The text that this process advertises at the start of each of its terms.
+    pub(crate) fn advertised_text(&self) -> Option<&str> {
+        str::from_utf8(self.inner.settings.advertised.as_deref()?).ok()
+    }
+}
+
 impl std::fmt::Debug for Elector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Elector").field("name", &self.name()).finish_non_exhaustive()

@@ -101,6 +101,10 @@ pub struct Status {
     pub(crate) leader_since: Option<Moment>,
     /// On a follower, when the leader's lease expires unless it is renewed.
     pub(crate) leader_until: Option<Moment>,
+    /// Whether this follower has seen a lease begin, end or be renewed. Until then, the leader may be a process that had
+    /// crashed before this one started.
+    #[cfg_attr(not(feature = "axum"), allow(dead_code, reason = "only redirects need it"))]
+    pub(crate) has_seen_lease_change: bool,
     pub(crate) clock: Clock,
     /// The lease of this process, from its election until its release is over.
     pub(crate) term: Option<Arc<LeaseState>>,
@@ -125,6 +129,7 @@ impl Status {
             contact: None,
             leader_since: None,
             leader_until: None,
+            has_seen_lease_change: false,
             clock,
             term: None,
             was_leader: false,
@@ -150,6 +155,7 @@ impl Status {
             contact: _,
             leader_since: _,
             leader_until: _,
+            has_seen_lease_change: _,
             clock: _,
             term: _,
         } = before;

@@ -531,8 +531,13 @@ impl StatusPublisher {
                 has_other_leader: other_lease.is_some(),
                 was_written_by_another: outcome == ObserveOutcome::Changed && record_of_another.is_some(),
             });
+
+            let leader_until = other_lease.map(|(_, until)| until);
+            if status.role == Role::Follower && status.leader_until != leader_until {
+                status.has_seen_lease_change = true;
+            }
             if is_following_role(status.role) {
-                status.leader_until = other_lease.map(|(_, until)| until);
+                status.leader_until = leader_until;
             }
         });
         self.on_leader_observed(other_lease.map(|(record, _)| Arc::new(leader_in(record))));

@@ -141,3 +141,111 @@ async fn nested_routes_are_redirected_with_their_whole_path() {
         );
     }
 }
+
+/// Requests `/jobs` as a client does that has addressed the request to `host`.
+async fn request_jobs_at(elector: &Elector, host: &str) -> Response {
+    let routes: Router = Router::new().route("/jobs", get(leader_only(jobs))).with_state(elector.clone());
+    let request = Request::builder().uri("/jobs").header(header::HOST, host).body(Body::empty()).unwrap();
+    routes.oneshot(request).await.unwrap()
+}
+
+/// The status, followed by the target of a redirect or by the body.
+async fn summary(response: Response) -> String {
+    let status = response.status().as_u16();
+    if let Some(location) = response.headers().get(header::LOCATION) {
+        return format!("{status} {}", location.to_str().unwrap());
+    }
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
+    }
+    let body = axum::body::to_bytes(response.into_body(), 999).await.unwrap();
+    format!("{status} {}", str::from_utf8(&body).unwrap().trim_end())
+}
+
+const OWN_URL: &str = "503 the leader advertises the URL of this replica";
+
+#[tokio::test(start_paused = true)]
+async fn restarted_leader_does_not_redirect_to_itself() {
+    for old_url in ["http://10.0.0.1:8080/", "http://10.0.0.1:8080"] {
+        let _case = case!(old_url);
+        let [before_crash, after_crash] = candidate().pair().await;
+        let crashed = Elector::builder(&before_crash, "e").advertise(old_url).build().unwrap();
+        let _leadership = crashed.campaign().await.unwrap();
+        cut(&before_crash.faults);
+
+        let restarted = replica(&after_crash, 1);
+        restarted.start(Idle).unwrap();
+        restarted.wait_for_leader().await.unwrap();
+
+        for _ in 0..9 {
+            assert_eq!(summary(request_route(&restarted, "/jobs").await).await, OWN_URL);
+            assert_eq!(summary(request_jobs_at(&restarted, "10.0.0.1:8080").await).await, OWN_URL);
+            assert_eq!(summary(request_jobs_at(&restarted, "balancer").await).await, OWN_URL);
+            sleep(1_000).await;
+        }
+
+        wait_for("the takeover", restarted.wait_for_leadership()).await.unwrap();
+        assert_eq!(summary(request_route(&restarted, "/jobs").await).await, "200 2");
+    }
+}
+
+/// A restarted process does not know a URL that only its work advertises.
+#[tokio::test(start_paused = true)]
+async fn request_is_not_redirected_to_the_url_that_it_was_sent_to() {
+    let [one, two] = candidate().pair().await;
+    let leadership = new_elector(&one, "e").campaign().await.unwrap();
+    let follower = new_elector(&two, "e");
+    follower.start(Idle).unwrap();
+
+    for (advertised, host, expected) in [
+        ("http://web-1:8080/", "web-1:8080", OWN_URL),
+        ("https://Web-1", "web-1", OWN_URL),
+        ("http://web-1:8080", "web-1:8081", "307 http://web-1:8080/jobs"),
+        ("http://proxy/web-1", "proxy", "307 http://proxy/web-1/jobs"),
+    ] {
+        let _case = case!(advertised, host);
+        leadership.advertise(advertised).unwrap();
+        sleep(10_000).await;
+
+        assert_eq!(summary(request_jobs_at(&follower, host).await).await, expected);
+    }
+
+    // HTTP/2 has the host in the URI.
+    leadership.advertise("http://web-1").unwrap();
+    sleep(10_000).await;
+    assert_eq!(summary(request_route(&follower, "http://web-1/jobs").await).await, OWN_URL);
+}
+
+/// The shared URL may be that of a proxy which routes only to the leader.
+#[tokio::test(start_paused = true)]
+async fn follower_redirects_to_a_url_that_it_shares_with_a_live_leader() {
+    let [one, two] = candidate().pair().await;
+    let [leader, follower] =
+        [&one, &two].map(|locks| Elector::builder(locks, "e").advertise("http://primary").build().unwrap());
+    let _leadership = leader.campaign().await.unwrap();
+    follower.start(Idle).unwrap();
+    sleep(10_000).await;
+
+    assert_eq!(summary(request_jobs_at(&follower, "any-replica").await).await, "307 http://primary/jobs");
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_says_that_the_leader_advertises_no_url() {
+    let [one, two] = candidate().pair().await;
+    let follower = replica(&two, 2);
+    assert_eq!(summary(request_route(&follower, "/jobs").await).await, "503 no leader");
+
+    let leadership = new_elector(&one, "e").campaign().await.unwrap();
+    follower.start(Idle).unwrap();
+    follower.wait_for_leader().await.unwrap();
+    let no_url = "503 the leader advertises no http or https URL";
+    assert_eq!(summary(request_route(&follower, "/jobs").await).await, no_url);
+
+    for advertised in [b"10.0.0.7:8080".as_slice(), b"\xff"] {
+        let _case = case!(advertised);
+        leadership.advertise(advertised).unwrap();
+        sleep(10_000).await;
+
+        assert_eq!(summary(request_route(&follower, "/jobs").await).await, no_url);
+    }
+}
