@@ -83,7 +83,7 @@ async fn main() -> anyhow::Result<()> {
 
     println!();
     for job in &jobs {
-        println!("{:<14} {:>2} runs, {} left out; {}", job.name, job.runs, job.missed, job.timetable);
+        println!("{:<14} {:>2} runs, {} missed; {}", job.name, job.runs, job.missed, job.timetable);
     }
     check(&jobs)
 }

@@ -512,7 +512,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the occurrences of {{ $labels.job_name }} of {{ $labels.name }} were left out: {{ $labels.reason }}."
+          summary: "{{ $value | humanizePercentage }} of the occurrences of {{ $labels.job_name }} of {{ $labels.name }} were missed: {{ $labels.reason }}."
           runbook_url: docs/runbook.md#scheduledjobmissed
 
       - alert: ScheduledJobRecordUnusable

@@ -160,11 +160,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, table: t, name: e, job_name: nightly, reason: late}
             exp_annotations:
-              summary: "100% of the occurrences of nightly of e were left out: late."
+              summary: "100% of the occurrences of nightly of e were missed: late."
               runbook_url: docs/runbook.md#scheduledjobmissed
           - exp_labels: {severity: warning, table: t, name: e, job_name: minutely, reason: overlap}
             exp_annotations:
-              summary: "90% of the occurrences of minutely of e were left out: overlap."
+              summary: "90% of the occurrences of minutely of e were missed: overlap."
               runbook_url: docs/runbook.md#scheduledjobmissed
       - {eval_time: 75m, alertname: ScheduledJobMissed}
   # Two shards of `e` never stop. `calm` has a deploy of ten minutes.

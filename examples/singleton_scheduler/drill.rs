@@ -282,7 +282,7 @@ impl Drill<'_> {
         let reported = self.job.as_ref().map_or(0, |job| job.runs + job.open.len() as u64 + job.missed);
         let missed = self.job.as_ref().map_or(0, |job| job.missed);
         let unreported = due.saturating_sub(reported);
-        println!("ticks                 {} of {due}; {missed} left out and reported", self.ticks.len());
+        println!("ticks                 {} of {due}; {missed} missed and reported", self.ticks.len());
         println!("ticks not reported    {unreported}");
         println!("ticks run twice       {twice}");
         println!("by a deposed leader   {deposed}");

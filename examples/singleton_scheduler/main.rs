@@ -1,7 +1,7 @@
 //! Copy `scheduler.rs` when exactly one replica may run a schedule. The other files are a drill that checks it.
 //!
 //! The drill starts replicas as real processes, and kills, stops and freezes their leaders. No tick runs twice, and none
-//! is left out without a report.
+//! is missed without a report.
 //!
 //! `cargo run --example singleton_scheduler` uses the embedded engine on a file. `-- --endpoint http://127.0.0.1:8000`
 //! uses a server that speaks DynamoDB's protocol, and `-- --aws` uses DynamoDB with your usual settings.

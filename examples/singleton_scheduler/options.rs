@@ -8,7 +8,7 @@ use clap::Parser;
 use dynamo_elector::{Embedded, LockClient, LockClientBuilder, Timing};
 
 /// Starts replicas that share one election, and kills, stops and freezes leaders. Then checks that every tick of the
-/// schedule ran at most once and never by a deposed leader, and that the schedule reports each tick it left out.
+/// schedule ran at most once and never by a deposed leader, and that the schedule reports each tick it missed.
 #[derive(Debug, Clone, Parser)]
 pub(crate) struct Options {
     /// How many replicas compete (at least 2).

@@ -94,7 +94,7 @@ impl EventFields {
                 with_last_error("no release was confirmed, so the lease has expired or will expire", why)
             }
             // This event is redundant, because `cron` logs an error of its own for missed runs.
-            "occurrences left out" if self.has("reason", "late") => return None,
+            "occurrences missed" if self.has("reason", "late") => return None,
             "run has not started; it is put back" => {
                 format!(
                     "{}@{} is put back: its command had not started yet",

@@ -163,7 +163,7 @@ fn cells(job: JobView<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
 
 fn draw_details(frame: &mut Frame<'_>, job: JobView<'_>, area: Rect) {
     let status = job.status;
-    let counts = format!("{}; runs: {}, skipped: {}", status.timetable, status.runs, status.missed);
+    let counts = format!("{}; runs: {}, missed: {}", status.timetable, status.runs, status.missed);
     let summary = format!("{counts}; last success: {}", job.last_success());
 
     let mut lines = Vec::new();

@@ -240,7 +240,7 @@ impl<'a> JobView<'a> {
         Some(format!("{}{host}{reason}", ago(since(run.ended))))
     }
 
-    /// Counts the skipped runs by reason, such as `5 skipped: too late (last 2 h ago)`.
+    /// Counts the missed runs by reason, such as `5 missed: too late (last 2 h ago)`.
     pub(crate) fn missed(self) -> Option<String> {
         let reasons = self.status.missed_by_reason.iter().map(|missed| {
             let latest = missed.latest.map(|at| format!(" (last {})", ago(since(at)))).unwrap_or_default();
@@ -249,7 +249,7 @@ impl<'a> JobView<'a> {
                 "late" => "too late",
                 other => other,
             };
-            format!("{} skipped: {reason}{latest}", missed.number)
+            format!("{} missed: {reason}{latest}", missed.number)
         });
 
         let text = reasons.collect::<Vec<_>>().join(", ");
@@ -275,12 +275,12 @@ impl<'a> JobView<'a> {
             JobHealth::Failing if self.status.last_success.is_some() => {
                 format!("{name} is failing (last success {})", self.last_success())
             }
-            JobHealth::Behind => format!("{name} skipped a run"),
+            JobHealth::Behind => format!("{name} missed a run"),
             health => format!("{name} is {}", health.word()),
         }
     }
 
-    /// Describes the job's last failure and its skipped runs, however long ago they were.
+    /// Describes the job's last failure and its missed runs, however long ago they were.
     pub(crate) fn history(self) -> impl Iterator<Item = String> + use<> {
         let failure = self.last_failure().map(|text| format!("last failure {text}"));
         failure.into_iter().chain(self.missed())
@@ -335,7 +335,7 @@ impl<'a> JobView<'a> {
             details.push(format!("a clock that was ahead has marked the next {time} as done: trigger it meanwhile"));
         }
         if job.is_behind && !job.is_removed {
-            details.push("skipped a run".to_owned());
+            details.push("missed a run".to_owned());
         }
         if job.backfill_left > 0 {
             let total = job.backfill_left + job.backfill_started;

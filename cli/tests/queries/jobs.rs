@@ -121,6 +121,25 @@ async fn run_of_a_crashed_leader_is_shown_as_interrupted() {
     assert_lacks(&with_leader, "no leader");
 }
 
+#[tokio::test]
+async fn occurrences_that_never_ran_are_listed_as_missed() {
+    let table = Place::with_table();
+    table.lead_and_crash("billing", "web-1");
+    let at = "2020-01-01T00:00:00Z";
+    let schedule = json!({ "format": 1, "jobs": ["report"], "paused": {}, "requests": [], "lastRequest": at });
+    let job = json!({
+        "format": 1, "token": 1, "timetable": "every 60s", "decided": at, "backlog": at, "past": [], "failures": 0,
+        "open": [], "totals": { "late": 2 },
+    });
+    for (key, state) in [("billing#schedule", schedule), ("billing#job#report", job)] {
+        table.put_texts(&[("key", key), ("recordVersionNumber", "v"), ("scheduleState", &state.to_string())]).await;
+    }
+
+    let list = table.run("jobs billing list").ends_with(exit::NO).stdout;
+
+    assert_contains(&list, "2 missed: too late");
+}
+
 /// The waiting process is suspended while the runs end, so that they all end between two of its reads.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

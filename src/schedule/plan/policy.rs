@@ -19,7 +19,7 @@ pub enum Delivery {
 /// Which occurrences run late if they could not start on time, because there was no leader, the job was busy, or the
 /// process was stopped.
 ///
-/// All other late occurrences are skipped and reported.
+/// All other late occurrences are reported as missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CatchUp {
@@ -42,7 +42,7 @@ pub enum CatchUp {
     All {
         /// How late an occurrence may be. Use `Duration::MAX` for no limit.
         within: Duration,
-        /// The maximum number of late occurrences that run, up to 10,000. All earlier occurrences are skipped.
+        /// The maximum number of late occurrences that run, up to 10,000. All earlier occurrences are missed.
         at_most: usize,
     },
 }
@@ -58,14 +58,14 @@ impl Default for CatchUp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Overlap {
-    /// The occurrence is skipped.
+    /// The occurrence is missed.
     #[default]
     Skip,
     /// The occurrence waits for the earlier run to end. Then [`CatchUp`] decides which of the waiting occurrences run.
     Queue,
     /// The earlier run is cancelled, and the occurrence starts when that run has ended.
     Cancel,
-    /// Up to `at_most` runs proceed concurrently. Further occurrences are skipped.
+    /// Up to `at_most` runs proceed concurrently. Further occurrences are missed.
     Allow {
         /// The maximum number of concurrent runs. A value of 0 counts as 1.
         at_most: usize,

@@ -44,7 +44,7 @@ const FORMS: &[JobActionForm] = &[
         action: JobAction::Pause,
         id: "pause",
         title: "Pause the job",
-        effect: "Due runs are skipped. A run in progress may finish.",
+        effect: "Due runs count as missed. A run in progress may finish.",
     },
     JobActionForm {
         action: JobAction::Resume,

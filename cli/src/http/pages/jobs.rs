@@ -115,7 +115,7 @@ pub(super) async fn job_page(
                 @if let Some(at) = job.status.last_success { (time_ago(since(at))) } @else { "–" }
             } }
             div { dt { "Last failure" } dd { (job.last_failure().as_deref().unwrap_or("–")) } }
-            div { dt { "Skipped runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
+            div { dt { "Missed runs" } dd { (job.missed().as_deref().unwrap_or("0")) } }
         }
         p.muted {
             "To find this job in a crontab, look for its name in the output of "

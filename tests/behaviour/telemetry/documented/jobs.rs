@@ -173,7 +173,7 @@ async fn job_that_runs_every_second_does_not_flood_the_log() {
     within(60_000, service.shutdown()).await.unwrap();
 
     assert_times_logged(&lines, "run ended without success", 3..=4);
-    assert_times_logged(&lines, "occurrences left out", 3..=4);
+    assert_times_logged(&lines, "occurrences missed", 3..=4);
     assert!(lines.text().lines().count() < 20, "{}", lines.text());
 }
 
