@@ -3,7 +3,9 @@
 use std::error::Error as _;
 use std::io;
 
+use aws_credential_types::Credentials;
 use aws_sdk_dynamodb::Client;
+use aws_sdk_dynamodb::config::Region;
 use dynamo_elector::testing::{Fault, Faults};
 use dynamo_elector::{Elector, ErrorKind, Fenced, FencingTokens, LockClient};
 use futures::StreamExt;
@@ -12,7 +14,7 @@ use serde_json::json;
 use crate::checks::{assert_contains, assert_error, assert_lacks, assert_matches, case, is_update};
 use crate::fixture::{admin, candidate, fence_record, lock_user, table};
 use crate::setup::{FenceRecordLoss, new_elector, put_record};
-use crate::support::{cut, key_of, kind, millis, put, record, sleep, slow, text};
+use crate::support::{cut, key_of, kind, millis, put, record, sleep, slow, text, within};
 
 #[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
@@ -93,7 +95,7 @@ async fn error_kind_of_cancelled_transaction_follows_its_reasons() {
 async fn custom_endpoint_without_region_is_invalid_input() {
     let config = aws_sdk_dynamodb::Config::builder()
         .behavior_version_latest()
-        .credentials_provider(aws_credential_types::Credentials::new("test", "test", None, None, "test"))
+        .credentials_provider(Credentials::new("test", "test", None, None, "test"))
         .endpoint_url("http://embedded.invalid")
         .http_client(table().await.client().config().http_client().unwrap())
         .build();
@@ -101,6 +103,33 @@ async fn custom_endpoint_without_region_is_invalid_input() {
 
     assert_error(settings.table().unwrap().check().await, ErrorKind::InvalidInput, "no Region");
     assert_eq!(kind(settings.build().await), ErrorKind::InvalidInput);
+}
+
+/// The HTTP client is the embedded engine, so no request could leave this process.
+#[tokio::test(start_paused = true)]
+async fn each_refusal_by_the_endpoint_rules_of_the_sdk_is_invalid_input() {
+    let faults = Faults::none();
+    let client = table().await.client_with_faults(&faults);
+    let config = || client.config().to_builder().region(Region::from_static("us-east-1"));
+
+    let dual_stack_address = config().endpoint_url("https://dynamodb.us-east-1.api.aws");
+    let fips_beside_endpoint = config().use_fips(true);
+    let credentials = Credentials::builder().access_key_id("test").secret_access_key("test").provider_name("test");
+    let mut invalid_account = config().credentials_provider(credentials.account_id("no account").build());
+    invalid_account.set_endpoint_url(None);
+
+    for (config, cause) in
+        [(dual_stack_address, "dual-stack"), (fips_beside_endpoint, "FIPS"), (invalid_account, "account ID")]
+    {
+        let _case = case!(cause);
+        let client = Client::from_conf(config.build());
+        let settings = || LockClient::builder(&client, "locks").share_http_client(true).simulated(1);
+        let unchecked = settings().check_table_at_start(false).build().await.unwrap();
+
+        assert_error(settings().build().await, ErrorKind::InvalidInput, cause);
+        assert_error(within(60_000, unchecked.acquire("job")).await, ErrorKind::InvalidInput, cause);
+        assert_eq!(faults.calls().len(), 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
