@@ -106,9 +106,7 @@ impl EventFields {
                 self.describe_retry("was interrupted, because its leader crashed, stopped or lost the lead")
             }
             "run failed; it is tried again" => self.describe_retry(&format!("failed: {}", why.unwrap_or_default())),
-            "the record of a job can't be used; retrying"
-                if self.has("kind", "unavailable") || self.has("kind", "throttled") =>
-            {
+            "a request for the record of a job failed; retrying" => {
                 format!("jobs are waiting for the table: {}", why.unwrap_or_default())
             }
             "shards did not stop in time: return and drop each handle when cancelled" => {

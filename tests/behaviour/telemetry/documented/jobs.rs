@@ -311,6 +311,20 @@ async fn store_failures_of_job_are_counted_and_logged_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn server_error_is_not_blamed_on_the_record_of_the_job() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let (_, _service) = run_job(&locks, tick(), async |_| Ok(()));
+    sleep(5_000).await;
+
+    locks.faults.set(|call| if call.body.contains("#job#") { Fault::ServerError } else { Fault::Deliver });
+    sleep(20_000).await;
+
+    assert_times_logged(&lines, "can't be used", 0..=0);
+    assert_times_logged(&lines, "a request for the record of a job failed; retrying", 1..=1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removed_job_is_neither_due_nor_failing() {
     let recorder = recorder();
     let _installed = metrics::set_default_local_recorder(&recorder);
@@ -362,6 +376,6 @@ async fn outage_logs_one_warning_for_all_jobs_and_no_missed_drain_deadline() {
 
         assert_times_logged(&lines, "drain deadline", 0..=0);
         assert_times_logged(&lines, "lost lease ran out", 0..=0);
-        assert_times_logged(&lines, "the record of a job can't be used", 1..=1);
+        assert_times_logged(&lines, "a request for the record of a job failed; retrying", 1..=1);
     }
 }
