@@ -692,7 +692,9 @@ impl StatusPublisher {
 
         let mut state = self.lock_state();
         state.term_ended_at = Some(self.clock.now());
-        state.no_leader_since.get_or_insert(self.clock.now());
+        if reason.is_forced() {
+            state.no_leader_since.get_or_insert(self.clock.now());
+        }
         drop(state);
 
         self.record(|name| Event::Ended { name, reason, length: lease.held_for() });
@@ -710,6 +712,12 @@ impl StatusPublisher {
                 "something still held a Leadership, a view of it or a guard when the lost lease ran out, so no release \
                  was written: drop them when cancelled() fires"
             });
+        }
+
+        // After a voluntary end, this process has remained the leader until now.
+        let was_leader = self.latest().role == Role::Leader;
+        if was_leader {
+            self.lock_state().no_leader_since.get_or_insert(self.clock.now());
         }
 
         let change = |facts: &mut Facts, status: &mut Status| {

@@ -3,5 +3,6 @@
 pub(crate) mod documented;
 mod error_level;
 mod metrics_and_traces;
+mod no_leader_time;
 mod paused_job;
 mod standstill;
