@@ -93,6 +93,7 @@ pub(crate) use transport::permits::Permit;
 pub(crate) use transport::pool::PoolSettings;
 pub(crate) use transport::sdk_config::sdk_config;
 pub(crate) use transport::sdk_errors::cancelled;
+pub(crate) use transport::sdk_errors::is_awaiting_credentials;
 pub(crate) use transport::sdk_errors::not_written;
 
 #[cfg(test)]

@@ -497,8 +497,9 @@ impl StatusPublisher {
         let kind = error.kind();
         let why = error.to_string();
         let is_renewal = failed_request == Some(FailedRequest::Heartbeat);
-        let should_warn = self.lock_state().warnings.failed(kind, self.clock.now());
-        self.record(|name| Event::Failed { name, kind, why, renewal: is_renewal, first: should_warn });
+        let contact = self.telemetry.contact();
+        let level = self.lock_state().warnings.failed(error, contact, self.clock.now());
+        self.record(|name| Event::Failed { name, kind, why, renewal: is_renewal, level });
     }
 
     /// Sends the watchdog's age to telemetry. Called at every response and failed request, because those come

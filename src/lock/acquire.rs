@@ -486,7 +486,8 @@ impl Acquire {
 
         let request_for = |key: &Key, data, limits, settings| {
             let failure_log = failure_log.clone().unwrap_or_default();
-            let observer = Arc::new(LockEvents::new(key, context.telemetry.clone(), context.clock, failure_log));
+            let telemetry = context.telemetry.clone();
+            let observer = Arc::new(LockEvents::new(key, telemetry, context.clock, failure_log, wait_policy));
             let purpose = Purpose::Lock(settings);
             AcquireRequest { key: key.clone(), wait_policy, data, refresh, limits, observer, purpose }
         };

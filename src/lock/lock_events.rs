@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::lease::{FailedRequest, LeaseEvent, LeaseObserver, WriteFailures};
+use crate::protocol::WaitPolicy;
 use crate::store::Key;
-use crate::telemetry::{Event, LockEvent, Name, Telemetry, Warnings};
+use crate::telemetry::{Event, LockEvent, LogLevel, Name, Telemetry, Warnings};
 
 /// Remembers which failures of requests were logged. Repeated acquisitions of one lock can share a `FailureLog`, so that
 /// a lasting failure is logged once, and not by each acquisition.
@@ -24,14 +25,29 @@ pub(super) struct LockEvents {
     telemetry: Telemetry,
     clock: Clock,
     failures: Arc<FailureLog>,
+    is_wait_unlimited: bool,
     /// The latest error since the last successful write. It is logged if the lock is lost, because the rate limit on
     /// warnings may have kept it out of the log before.
     last_error: Mutex<Option<Box<str>>>,
 }
 
 impl LockEvents {
-    pub(super) fn new(key: &Key, telemetry: Telemetry, clock: Clock, failures: Arc<FailureLog>) -> Self {
-        Self { key: key.to_string().into(), telemetry, clock, failures, last_error: Mutex::default() }
+    pub(super) fn new(
+        key: &Key,
+        telemetry: Telemetry,
+        clock: Clock,
+        failures: Arc<FailureLog>,
+        wait_policy: WaitPolicy,
+    ) -> Self {
+        let is_wait_unlimited = wait_policy == WaitPolicy::Unlimited;
+        Self {
+            key: key.to_string().into(),
+            telemetry,
+            clock,
+            failures,
+            is_wait_unlimited,
+            last_error: Mutex::default(),
+        }
     }
 
     fn send(&self, what: LockEvent) {
@@ -42,8 +58,15 @@ impl LockEvents {
         *self.last_error.lock() = Some(error.to_string().into());
 
         let kind = error.kind();
-        let should_warn = self.failures.warnings.lock().failed(kind, self.clock.now());
-        self.send(LockEvent::Failed { kind, why: error.to_string(), renewal: is_renewal, first: should_warn });
+        let contact = self.telemetry.contact();
+        let mut level = self.failures.warnings.lock().failed(error, contact, self.clock.now());
+
+        // A failure that an acquisition returns to its caller is not logged as an error too.
+        let is_retried_forever = self.is_wait_unlimited && kind.is_transient();
+        if !is_renewal && !is_retried_forever {
+            level = level.min(LogLevel::Warning);
+        }
+        self.send(LockEvent::Failed { kind, why: error.to_string(), renewal: is_renewal, level });
     }
 
     /// Logs that the store responds again, if a warning has said that it fails.

@@ -14,11 +14,14 @@ pub(super) struct RequestSums {
     recent: u32,
     /// The count and the capacity units of each operation.
     sums: Vec<(Op, u64, f64)>,
+    /// Whether any request was ever counted.
+    pub(super) has_counted: bool,
 }
 
 impl RequestSums {
     /// Counts a request. Returns the event to send now, or `None` if the client is busy and the request was summed.
     pub(super) fn add(&mut self, op: Op, units: f64) -> Option<Event> {
+        self.has_counted = true;
         self.recent = self.recent.saturating_add(1);
         if self.recent <= REPORTED_SINGLY {
             return Some(Event::Requests { op, count: 1, units });

@@ -3,37 +3,84 @@
 
 use std::time::Duration;
 
-use crate::error::ErrorKind;
+use crate::error::{Error, ErrorKind};
 use crate::protocol::Moment;
+use crate::store::is_awaiting_credentials;
 
 /// The minimum time between two warnings, unless the second failure is of a more serious kind.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// Limits the rate of warnings about failed requests.
+/// The level at which a failed request is logged. Only errors are printed if the program has no subscriber.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LogLevel {
+    /// The failure repeats one that was logged.
+    Debug,
+    /// The failure will probably pass by itself.
+    Warning,
+    /// The failure needs an operator.
+    Error,
+}
+
+/// Whether the table has ever served a request of this client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contact {
+    Never,
+    Made,
+}
+
+/// Limits the rate of warnings and errors about failed requests.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    /// The error kind and the time of the latest warning.
-    latest: Option<(ErrorKind, Moment)>,
-    /// Whether a warning was logged, and the recovery from its failure was not logged yet.
+    /// The latest warning or error.
+    latest: Option<Logged>,
+    /// Whether a failure was logged, and the recovery from it was not logged yet.
     is_open: bool,
 }
 
-impl Warnings {
-    /// Notes a failure, and returns whether to log it as a warning.
-    pub(crate) fn failed(&mut self, kind: ErrorKind, now: Moment) -> bool {
-        let should_warn = match self.latest {
-            // Soon after a warning about a transient failure, only a failure that needs an operator gets another one.
-            Some((warned, at)) if now.since(at) < WARN_EVERY => warned.is_transient() && !kind.is_transient(),
-            // Later, each failure gets a warning, unless the failure of the latest warning still lasts.
-            Some((warned, _)) => !self.is_open || warned != kind,
-            None => true,
-        };
+#[derive(Debug, Clone, Copy)]
+struct Logged {
+    kind: ErrorKind,
+    level: LogLevel,
+    at: Moment,
+}
 
-        if should_warn {
-            self.latest = Some((kind, now));
-            self.is_open = true;
+impl Warnings {
+    /// Notes a failure, and returns the level at which to log it.
+    pub(crate) fn failed(&mut self, error: &Error, contact: Contact, now: Moment) -> LogLevel {
+        let kind = error.kind();
+        let level = if self.needs_operator(error, contact, now) { LogLevel::Error } else { LogLevel::Warning };
+
+        let should_log = match self.latest {
+            None => true,
+            Some(latest) if level > latest.level => true,
+            // Soon after a transient failure was logged, only a failure that is not transient is logged too.
+            Some(latest) if now.since(latest.at) < WARN_EVERY => latest.kind.is_transient() && !kind.is_transient(),
+            // Later, each failure is logged, unless the latest logged failure still lasts.
+            Some(latest) => !self.is_open || latest.kind != kind,
+        };
+        if !should_log {
+            return LogLevel::Debug;
         }
-        should_warn
+
+        self.latest = Some(Logged { kind, level, at: now });
+        self.is_open = true;
+        level
+    }
+
+    /// A wrong endpoint and missing credentials look like an outage, except that no request has ever succeeded.
+    fn needs_operator(&self, error: &Error, contact: Contact, now: Moment) -> bool {
+        match error.kind() {
+            ErrorKind::Unavailable => contact == Contact::Never,
+            ErrorKind::Credentials if contact == Contact::Never && !is_awaiting_credentials(error) => true,
+            // A provider replaces expired credentials in seconds, if it can.
+            ErrorKind::Credentials => self.has_lasted(ErrorKind::Credentials, now),
+            kind => !kind.is_transient(),
+        }
+    }
+
+    /// Whether a failure of this kind was logged at least [`WARN_EVERY`] ago, and has not ended since.
+    fn has_lasted(&self, kind: ErrorKind, now: Moment) -> bool {
+        self.is_open && self.latest.is_some_and(|latest| latest.kind == kind && now.since(latest.at) >= WARN_EVERY)
     }
 
     /// Notes a success, and returns whether to log it as a recovery. Only the first success after a warning is logged.
@@ -69,25 +116,38 @@ mod tests {
         Moment::from_nanos(second * 1_000_000_000)
     }
 
+    fn fail(warnings: &mut Warnings, kind: ErrorKind, at: u64) -> LogLevel {
+        warnings.failed(&Error::new(kind, "injected"), Contact::Made, second(at))
+    }
+
     #[test]
     fn recurring_failure_is_logged_once_a_minute() {
         let mut warnings = Warnings::default();
         let reported =
-            |warnings: &mut Warnings, at| (warnings.failed(ErrorKind::AccessDenied, second(at)), warnings.recovered());
-        assert_eq!(reported(&mut warnings, 0), (true, true));
-        assert_eq!(reported(&mut warnings, 30), (false, false));
-        assert_eq!(reported(&mut warnings, 60), (true, true));
+            |warnings: &mut Warnings, at| (fail(warnings, ErrorKind::AccessDenied, at), warnings.recovered());
+        assert_eq!(reported(&mut warnings, 0), (LogLevel::Error, true));
+        assert_eq!(reported(&mut warnings, 30), (LogLevel::Debug, false));
+        assert_eq!(reported(&mut warnings, 60), (LogLevel::Error, true));
         // The failure returns soon after, and lasts.
-        assert!(!warnings.failed(ErrorKind::AccessDenied, second(61)));
-        assert!(warnings.failed(ErrorKind::AccessDenied, second(120)));
-        assert!(!warnings.failed(ErrorKind::AccessDenied, second(500)), "the same failure still lasts");
+        assert_eq!(fail(&mut warnings, ErrorKind::AccessDenied, 61), LogLevel::Debug);
+        assert_eq!(fail(&mut warnings, ErrorKind::AccessDenied, 120), LogLevel::Error);
+        assert_eq!(fail(&mut warnings, ErrorKind::AccessDenied, 500), LogLevel::Debug, "the same failure still lasts");
     }
 
     #[test]
     fn failure_needing_operator_is_logged_immediately() {
         let mut warnings = Warnings::default();
         let kinds = [ErrorKind::Throttled, ErrorKind::AccessDenied, ErrorKind::Unavailable, ErrorKind::Throttled];
-        let reported: Vec<bool> = (0..4).map(|at| warnings.failed(kinds[at], second(at as u64))).collect();
-        assert_eq!(reported, [true, true, false, false]);
+        let levels: Vec<LogLevel> = (0..4).map(|at| fail(&mut warnings, kinds[at], at as u64)).collect();
+        assert_eq!(levels, [LogLevel::Warning, LogLevel::Error, LogLevel::Debug, LogLevel::Debug]);
+    }
+
+    #[test]
+    fn credentials_that_expire_each_hour_are_no_error() {
+        let mut warnings = Warnings::default();
+        for hour in 0..3 {
+            assert_eq!(fail(&mut warnings, ErrorKind::Credentials, hour * 3_600), LogLevel::Warning);
+            warnings.recovered();
+        }
     }
 }

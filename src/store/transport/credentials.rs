@@ -315,8 +315,12 @@ struct Loading {
 
 /// Why a request could not be signed.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct NotSigned(String);
+pub(super) enum NotSigned {
+    #[error("{0}")]
+    NoCredentials(String),
+    #[error("{0}")]
+    StillLoading(String),
+}
 
 /// The credentials with which a request can be signed now, or why there are none.
 enum Available {
@@ -429,11 +433,13 @@ impl Slot {
             (latest, None, Some(failure)) => {
                 let expired = if latest.is_some() { ", and what it gave before has expired" } else { "" };
                 let message = format!("the credentials provider failed: {failure}{expired}; it is asked again");
-                Available::Nothing(NotSigned(message))
+                Available::Nothing(NotSigned::NoCredentials(message))
             }
             // The credentials expired before the next load was allowed to start. DynamoDB may still accept them.
             (Some(latest), None, None) => Available::Identity(latest.identity.clone()),
-            (None, None, None) => Available::Nothing(NotSigned("no credentials have been loaded".into())),
+            (None, None, None) => {
+                Available::Nothing(NotSigned::NoCredentials("no credentials have been loaded".into()))
+            }
         }
     }
 
@@ -441,7 +447,10 @@ impl Slot {
     fn still_loading(&self, since: Instant) -> NotSigned {
         let state =
             if self.latest.is_some() { "the credentials have expired and new ones are" } else { "the credentials are" };
-        NotSigned(format!("{state} still being loaded, for {:.1?} so far: the provider is slow", since.elapsed()))
+        NotSigned::StillLoading(format!(
+            "{state} still being loaded, for {:.1?} so far: the provider is slow",
+            since.elapsed()
+        ))
     }
 }
 

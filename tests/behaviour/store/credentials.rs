@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::{last_error_kind, start_candidate};
 use crate::checks::{assert_contains, assert_in_range, assert_leads, assert_pending_for, assert_valid, case};
 use crate::fixture::table;
-use crate::support::{Idle, between, kind, millis, seconds, simulated, sleep, within};
+use crate::support::{Idle, Lines, between, kind, millis, seconds, simulated, sleep, within};
 
 #[derive(Debug, Clone, Copy)]
 struct SimulatedWallClock(Instant);
@@ -451,4 +451,39 @@ async fn build_and_table_operations_wait_for_first_credentials() {
         settings().table().unwrap().check().await.unwrap();
         settings().table().unwrap().ensure(&TableOptions::default()).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_first_load_is_an_error_only_if_it_fails() {
+    let slow_success = Load::Return { after_ms: 5_000, valid_ms: 3_600_000 };
+
+    for (load, expected_errors) in [(slow_success, 0), (Load::Hang, 1)] {
+        let _case = case!(load);
+        let (lines, _guard) = Lines::record();
+        let builder = with_provider(&table().await.client(), &Provider::new(move |_| load));
+        let locks = builder.check_table_at_start(false).build().await.unwrap();
+
+        let _elector = start_candidate(&locks);
+        sleep(180_000).await;
+
+        assert_eq!(lines.errors().len(), expected_errors, "{}", lines.text());
+        locks.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_that_stop_working_are_an_error_only_after_a_minute() {
+    let (lines, _guard) = Lines::record();
+    let store = RevokingStore::default();
+    let provider = Provider::new(first_then(SHORT_LIVED, Load::Fail));
+    let locks = on_new_table(&provider, &store).build().await.unwrap();
+    let _elector = start_candidate(&locks);
+    sleep(5_000).await;
+
+    store.revoke("key0");
+    sleep(55_000).await;
+    assert_eq!(lines.errors(), [""; 0]);
+
+    sleep(240_000).await;
+    assert_eq!(lines.errors().len(), 1, "{}", lines.text());
 }

@@ -12,10 +12,6 @@ use crate::fixture::{candidate, lock_user, scheduler};
 use crate::schedule::run_job;
 use crate::support::{Idle, Lines, key_of, seconds, sleep};
 
-fn errors(lines: &Lines) -> Vec<String> {
-    lines.text().lines().filter(|line| line.contains("ERROR")).map(str::to_owned).collect()
-}
-
 #[derive(Debug, Clone, Copy)]
 enum Work {
     Elector,
@@ -49,7 +45,7 @@ async fn work_that_keeps_failing_is_logged_as_an_error_at_a_limited_rate() {
             }
         }
 
-        let errors = errors(&lines);
+        let errors = lines.errors();
         assert_in_range("the number of errors", errors.len(), 1..=10);
         for error in errors {
             assert_contains(error, "no disk");
@@ -84,7 +80,7 @@ async fn work_that_a_deploy_stops_is_no_error() {
             }
         }
 
-        assert_eq!(errors(&lines), [""; 0]);
+        assert_eq!(lines.errors(), [""; 0]);
     }
 }
 
@@ -107,7 +103,7 @@ async fn cancelled_run_is_no_error() {
     service.shutdown().await.unwrap();
 
     assert_eq!(ended.state, RunState::Cancelled);
-    assert_eq!(errors(&lines), [""; 0]);
+    assert_eq!(lines.errors(), [""; 0]);
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -157,7 +153,7 @@ async fn errors_during(record: Record, fault: Fault) -> Vec<String> {
             member.crash().await;
         }
     }
-    errors(&lines)
+    lines.errors()
 }
 
 const RECORDS: [Record; 4] = [Record::Election, Record::HeldLock, Record::Job, Record::ShardMap];
@@ -197,5 +193,5 @@ async fn error_that_an_acquisition_returns_is_not_logged_as_an_error() {
     locks.try_acquire("job").await.unwrap_err();
     sleep(1_000).await;
 
-    assert_eq!(errors(&lines), [""; 0]);
+    assert_eq!(lines.errors(), [""; 0]);
 }

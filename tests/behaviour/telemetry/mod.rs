@@ -2,6 +2,7 @@
 
 pub(crate) mod documented;
 mod error_level;
+mod first_contact;
 mod metrics_and_traces;
 mod no_leader_time;
 mod paused_job;

@@ -363,6 +363,11 @@ impl Lines {
     pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
+
+    /// The lines of the level `ERROR`, which are those that a program without a subscriber prints.
+    pub fn errors(&self) -> Vec<String> {
+        self.text().lines().filter(|line| line.contains("ERROR")).map(str::to_owned).collect()
+    }
 }
 
 impl Write for Lines {
