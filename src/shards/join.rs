@@ -45,12 +45,7 @@ pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Resul
     let mut failures = 0;
     loop {
         let (backoff, attempts) = match try_join(local, watchdog, lost_races).await {
-            Ok(Some((lock, member))) => {
-                if is_first_join {
-                    report_missing_names(local, member.ownership().map());
-                }
-                return Ok((lock, member));
-            }
+            Ok(Some(joined)) => return Ok(joined),
             Ok(None) => (Backoff { first: poll / 4, longest: poll * 2 }, &mut lost_races),
             Err(error) => {
                 let kind = error.kind();
@@ -69,16 +64,39 @@ pub(super) async fn join(local: &LocalMember, watchdog: &Arc<Watchdog>) -> Resul
     }
 }
 
-/// Warns about configured shard names that the map lacks. They do not run, because only the map defines the shards
-/// (G11).
-fn report_missing_names(local: &LocalMember, map: &GroupMap) {
-    let names = missing_names(local, map);
-    if !names.is_empty() {
-        local.report(ShardEvent::Missing { names });
+/// Logs the configured shard names that the map lacks, once in the member's life. They do not run, because only the map
+/// defines the shards (G11). `missing_at_join` are the [`missing_names`] when this process joined.
+pub(super) async fn report_missing_names(local: &LocalMember, missing_at_join: Vec<String>) {
+    let MemberTiming { poll, lease, .. } = local.settings.timing;
+
+    let are_names_checked = local.known.lock().are_names_checked;
+    if !are_names_checked && !missing_at_join.is_empty() {
+        // A program may add its names itself as it starts.
+        tokio::time::sleep(poll).await;
+        // The member's own requests report a failing table.
+        while try_report_missing_names(local).await.is_err() {
+            tokio::time::sleep(lease).await;
+        }
     }
+    local.known.lock().are_names_checked = true;
 }
 
-fn missing_names(local: &LocalMember, map: &GroupMap) -> Vec<String> {
+async fn try_report_missing_names(local: &LocalMember) -> Result<(), Error> {
+    let map = local.group.read(Consistency::Strong).await?.or_new(&local.set);
+    let mut missing = missing_names(local, &map);
+    let never_added = names_with_past(&local.group, &missing, Past::NeverAdded).await?;
+    missing.retain(|name| !never_added.contains(name));
+
+    if !never_added.is_empty() {
+        local.report(ShardEvent::NeverAdded { names: never_added });
+    }
+    if !missing.is_empty() {
+        local.report(ShardEvent::Missing { names: missing });
+    }
+    Ok(())
+}
+
+pub(super) fn missing_names(local: &LocalMember, map: &GroupMap) -> Vec<String> {
     let ShardSet::Named(names) = &local.set else { return Vec::new() };
     names.iter().filter(|name| map.find(name).is_none()).map(ToString::to_string).collect()
 }

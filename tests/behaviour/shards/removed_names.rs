@@ -2,12 +2,12 @@
 
 use dynamo_elector::ErrorKind;
 use dynamo_elector::shards::Shards;
-use dynamo_elector::testing::ScriptedGroup;
+use dynamo_elector::testing::{Fault, ScriptedGroup};
 
 use self::Step::*;
 use super::{client, idle};
-use crate::checks::{assert_error, case};
-use crate::support::{drop_after, raw, restore};
+use crate::checks::{assert_contains, assert_error, case};
+use crate::support::{Lines, drop_after, key_of, raw, restore, sleep};
 
 /// What happens to the shard `x`.
 #[derive(Debug, Clone, Copy)]
@@ -78,6 +78,67 @@ async fn member_refuses_only_a_name_that_was_never_added() {
     for steps in known {
         assert!(does_member_start(&group_after(steps).await).await, "{steps:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_was_never_added_is_logged_once_as_an_error() {
+    let group = group_after(&[Add, Remove]).await;
+    let (lines, _guard) = Lines::record();
+
+    let member = group.join(|member| member.initial_names(["a", "x", "y"])).await.unwrap();
+    sleep(5_000).await;
+    assert_eq!(lines.errors().len(), 1, "{}", lines.text());
+
+    // The member loses its lease, and joins again.
+    member.faults().set(|_| Fault::ConnectError);
+    sleep(30_000).await;
+    member.faults().set(|_| Fault::Deliver);
+    sleep(60_000).await;
+
+    let errors = lines.errors();
+    assert_eq!(errors.len(), 1, "{errors:?}");
+    assert_contains(&errors[0], "dynamo-elector shards g add -- y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_was_never_added_is_logged_after_its_checkpoint_could_not_be_read() {
+    let group = group_after(&[]).await;
+    let (lines, _guard) = Lines::record();
+    let member = group.join(|member| member.initial_names(["a", "x"])).await.unwrap();
+
+    member.faults().set(|call| if key_of(call) == "g#shard#x" { Fault::ServerError } else { Fault::Deliver });
+    sleep(30_000).await;
+    assert_eq!(member.shards().status().running.len(), 1);
+    assert_eq!(lines.errors(), [""; 0]);
+
+    member.faults().set(|_| Fault::Deliver);
+    sleep(30_000).await;
+    assert_eq!(lines.errors().len(), 1, "{}", lines.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_name_is_only_a_warning() {
+    let group = group_after(&[Add, Remove]).await;
+    let (lines, _guard) = Lines::record();
+
+    let _member = group.join(|member| member.initial_names(["a", "x"])).await.unwrap();
+    sleep(30_000).await;
+
+    assert_eq!(lines.errors(), [""; 0]);
+    assert_contains(lines.text(), "dynamo-elector shards g add -- x");
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_the_program_adds_at_its_start_is_no_error() {
+    let group = group_after(&[]).await;
+    let (lines, _guard) = Lines::record();
+
+    let _member = group.join(|member| member.initial_names(["a", "x"])).await.unwrap();
+    sleep(500).await;
+    group.admin().add(["x"]).await.unwrap();
+    sleep(30_000).await;
+
+    assert_eq!(lines.errors(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
