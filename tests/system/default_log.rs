@@ -35,6 +35,8 @@ async fn program_subprocess() {
         "job" => fail_in_job(&locks).await,
         "shard" => fail_in_shard(&locks).await,
         "denied" => campaign_without_permission(&engine).await,
+        "unreachable" => campaign_without_a_response(&engine).await,
+        "dead_holder" => try_beside_a_dead_holder(&engine, &locks).await,
         "lost_alert" => lose_an_alert(&locks).await,
         "deploy" => retry_and_deploy(&locks).await,
         "long_error" => lead_after_a_long_error(&locks).await,
@@ -125,6 +127,28 @@ async fn campaign_without_permission(engine: &Embedded) {
     service.shutdown().await.unwrap();
 }
 
+async fn campaign_without_a_response(engine: &Embedded) {
+    let faults = Faults::script(|_| Fault::ConnectError);
+    let builder = LockClient::builder(&engine.client_with_faults(&faults), "locks").share_http_client(true);
+    let locks = builder.timing(Timing::aggressive()).build().await.unwrap();
+
+    let service = Elector::builder(&locks, "nightly-billing").start().unwrap();
+    wait_for(|| service.elector().status().latest().last_error.is_some()).await;
+    service.shutdown().await.unwrap();
+}
+
+/// The try is the program's last step, so the program does not wait for the telemetry thread.
+async fn try_beside_a_dead_holder(engine: &Embedded, locks: &LockClient) {
+    // A simulated clock begins in 1970, so the heartbeats of this client look old.
+    let dead = LockClient::embedded(engine, "locks").simulated(1).build().await.unwrap();
+    let lock = dead.acquire("nightly-billing").await.unwrap();
+    lock.extend(Duration::from_secs(20)).await.unwrap();
+    dead.fail_keeper();
+
+    let result = locks.acquire("nightly-billing").try_run(async |_| Ok(())).await.unwrap();
+    assert_eq!(result, None);
+}
+
 #[test]
 fn each_failure_is_printed_as_one_line_without_a_subscriber() {
     for (program, cause) in [
@@ -133,6 +157,8 @@ fn each_failure_is_printed_as_one_line_without_a_subscriber() {
         ("job", "no disk"),
         ("shard", "no disk"),
         ("denied", "access_denied"),
+        ("unreachable", "unavailable"),
+        ("dead_holder", "looks dead"),
     ] {
         let _case = case!(program);
         let stderr = stderr_of(program);

@@ -301,7 +301,7 @@ async fn default_wait_is_extended_by_13_seconds_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tries_do_not_wait_for_a_long_lease_and_warn_once() {
+async fn tries_do_not_wait_for_a_long_lease_and_log_one_error() {
     let next = long_dead_holder(3_600).await.peer(2).await;
     let (log, _recording) = Lines::record();
 
@@ -310,8 +310,23 @@ async fn tries_do_not_wait_for_a_long_lease_and_warn_once() {
         sleep(1_000).await;
     }
 
-    assert_contains(log.text(), "WARN");
+    assert_contains(log.text(), "ERROR");
     assert_eq!(log.text().matches("take_over_if_stale()").count(), 1, "{}", log.text());
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_beside_a_live_holder_with_a_long_lease_logs_no_error() {
+    let (log, _recording) = Lines::record();
+    let [holder, next] = lock_user().pair().await;
+    let lock = holder.acquire("job").await.unwrap();
+    lock.extend(seconds(20)).await.unwrap();
+
+    for _ in 0..60 {
+        assert_busy(next.try_acquire("job").await);
+        sleep(1_000).await;
+    }
+
+    assert_eq!(log.errors(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
