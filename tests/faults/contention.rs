@@ -7,7 +7,9 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use dynamo_elector::testing::Fault;
+use dynamo_elector::{FencingTokens, LockClientBuilder, Timing};
 use futures::future::join_all;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::checks::{assert_in_range, case};
@@ -68,19 +70,153 @@ async fn looping_workers_get_a_third_of_an_even_share() {
 #[tokio::test(start_paused = true)]
 async fn loop_without_rivals_loses_little_time() {
     const WORKERS: usize = 1;
-    const TURNS: u32 = 100;
 
-    for hold in [0, 50, 3_000] {
+    for (hold, turns) in [(0, 100), (50, 100), (3_000, 100), (3_500, 50), (5_000, 50), (10_000, 25), (120_000, 5)] {
         let _case = case!(hold);
         let clients = clients(1, ROUND_TRIP).await;
 
-        let (_, took) = loops(&clients, WORKERS, hold, TURNS).await;
+        let (_, took) = loops(&clients, WORKERS, hold, turns).await;
 
         let shortest_turn = millis(hold + 2 * ROUND_TRIP);
-        let slowdown = took.div_duration_f64(shortest_turn * TURNS);
+        let slowdown = took.div_duration_f64(shortest_turn * turns);
         let (reads, writes) = requests(&clients);
         println!("holds of {hold} ms: {slowdown:.3} times as long, {reads} reads, {writes} writes");
         assert_in_range("the slowdown", slowdown, ..=1.12);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_long_hold_does_not_delay_the_next_caller() {
+    for hold in [10_000, 600_000] {
+        let _case = case!(hold);
+        let clients = clients(1, ROUND_TRIP).await;
+
+        turn(&clients[0], hold).await;
+        let next = within(ROUND_TRIP + 1, clients[0].acquire("job")).await;
+
+        next.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_long_hold_does_not_delay_a_queued_caller() {
+    let clients = clients(1, ROUND_TRIP).await;
+    let lock = clients[0].acquire("job").await.unwrap();
+    let queued = tokio::spawn(clients[0].acquire("job").into_future());
+    sleep(30_000).await;
+
+    drop(lock);
+    let next = within(2 * ROUND_TRIP + 1, queued).await;
+
+    next.unwrap().unwrap().release().await.unwrap();
+}
+
+/// How a [`WaitBesideLoop`] differs from one looping worker and one waiter with default settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    Defaults,
+    /// The looping client passes the lock from one worker to the other.
+    TwoWorkers,
+    DeletedRecords,
+    EconomyTiming,
+    /// The waiter reads once per second, as Amazon's Java client does.
+    SlowPoller,
+}
+
+impl Variant {
+    fn configure(self, settings: LockClientBuilder) -> LockClientBuilder {
+        match self {
+            Self::DeletedRecords => settings.fencing_tokens(FencingTokens::Disabled).delete_on_release(true),
+            Self::EconomyTiming => settings.timing(Timing::economy()),
+            Self::Defaults | Self::TwoWorkers | Self::SlowPoller => settings,
+        }
+    }
+}
+
+/// One client works on batches in a loop, and takes the lock for each batch. Another client wants the lock once.
+#[derive(Debug)]
+struct WaitBesideLoop {
+    batch: u64,
+    /// The waiter arrives just after this batch has begun. The first batch has the number 1.
+    arrives_in_batch: u32,
+    variant: Variant,
+}
+
+impl WaitBesideLoop {
+    /// Returns for how many batches the waiter has waited, including the batch in which it arrived.
+    async fn batches_waited(&self) -> u32 {
+        let engine = table().await;
+        let looping = lock_user().on(&engine).seed(1).with(|settings| self.variant.configure(settings)).await;
+        let waiter = lock_user().on(&engine).seed(2).with(|settings| self.variant.configure(settings)).await;
+        for client in [&looping, &waiter] {
+            client.faults.set(|_| slow(ROUND_TRIP / 2, ROUND_TRIP / 2));
+        }
+
+        let mut acquire = waiter.acquire("job");
+        if self.variant == Variant::SlowPoller {
+            acquire = acquire.refresh_every(millis(1_000));
+        }
+
+        let batches_begun = watch::Sender::new(0);
+        let work = async |_worker| loop {
+            let lock = looping.acquire("job").await.unwrap();
+            batches_begun.send_modify(|count| *count += 1);
+            sleep(self.batch).await;
+            lock.release().await.unwrap();
+        };
+        let wait = async {
+            batches_begun.subscribe().wait_for(|count| *count == self.arrives_in_batch).await.unwrap();
+            within(20 * self.batch, acquire).await.unwrap()
+        };
+        let workers = if self.variant == Variant::TwoWorkers { 2 } else { 1 };
+        let lock = tokio::select! { biased;
+            lock = wait => lock,
+            _ = join_all((0..workers).map(work)) => unreachable!("the loops have no end"),
+        };
+
+        let last_batch = *batches_begun.borrow();
+        lock.release().await.unwrap();
+        last_batch - self.arrives_in_batch + 1
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_beside_a_loop_waits_for_two_batches_of_any_length() {
+    for batch_seconds in [10, 11, 15, 20, 30, 45, 60, 120, 300, 600] {
+        for arrives_in_batch in [1, 2] {
+            let wait = WaitBesideLoop { batch: batch_seconds * 1_000, arrives_in_batch, variant: Variant::Defaults };
+            let _case = case!(wait);
+
+            assert_in_range("the batches that the waiter has waited for", wait.batches_waited().await, ..=2);
+        }
+    }
+}
+
+/// At every sixth acquisition, a loop also pauses briefly for distant clients. Twelve batches include two such pauses.
+#[tokio::test(start_paused = true)]
+async fn waiter_beside_a_loop_waits_for_two_batches_whenever_it_arrives() {
+    for arrives_in_batch in 1..=12 {
+        // Each batch is a little longer, so that it ends at another phase of the waiter's reads.
+        let batch = 10_000 + 83 * u64::from(arrives_in_batch);
+        let wait = WaitBesideLoop { batch, arrives_in_batch, variant: Variant::Defaults };
+        let _case = case!(wait);
+
+        assert_in_range("the batches that the waiter has waited for", wait.batches_waited().await, ..=2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_beside_a_loop_waits_for_two_batches_with_other_settings() {
+    use Variant::{DeletedRecords, EconomyTiming, SlowPoller, TwoWorkers};
+
+    for variant in [TwoWorkers, DeletedRecords, EconomyTiming, SlowPoller] {
+        for arrives_in_batch in 1..=8 {
+            let batch = 10_000 + 67 * u64::from(arrives_in_batch);
+            let wait = WaitBesideLoop { batch, arrives_in_batch, variant };
+            let _case = case!(wait);
+
+            assert_in_range("the batches that the waiter has waited for", wait.batches_waited().await, ..=2);
+        }
     }
 }
 

@@ -31,6 +31,9 @@ const OPEN_TURN_WIN_DIVISOR: u32 = 3;
 /// raises both by up to 100 %, so that a competitor that polls at a fixed period does not miss every gap.
 const STREAK_TURNS: u32 = 3;
 const STREAK_TIME: Duration = Duration::from_secs(1);
+/// A streak of this length yields from its second hold on, because [`STREAK_TURNS`] long holds would keep a waiter out
+/// for minutes. It needs no jitter: with the default timing, a tenth of it covers a waiter's [`longest_pause`].
+const LONG_STREAK: Duration = Duration::from_secs(7);
 /// A client with queued callers keeps the lock for this multiple of the time that a competitor needs to notice a
 /// release.
 const TIME_SLICE_FACTOR: u32 = 6;
@@ -91,12 +94,15 @@ struct ReleaseWindow {
     /// Whether this client refrains from claiming during the window.
     yields: bool,
     is_open_turn: bool,
+    /// A claim of this client continues its [`WinStreak`] if it is sent before this moment.
+    streak_ends: Moment,
 }
 
 impl ReleaseWindow {
     /// Creates the window for an ordinary release, which is not followed by an open turn.
     fn usual(known: &Observation, from: Moment, until: Moment, yields: bool) -> Self {
-        Self { version: known.version().cloned(), from, until, yields, is_open_turn: false }
+        let streak_ends = if yields { Moment::default() } else { until };
+        Self { version: known.version().cloned(), from, until, yields, is_open_turn: false, streak_ends }
     }
 }
 
@@ -139,8 +145,11 @@ impl Contention {
             }
         }
 
+        // A release that deletes the record counts only once a second read confirms it, so that read must follow soon.
+        let held_for = if known.is_doubtful() { Duration::ZERO } else { now.since(self.changed_hands) };
+
         // Jitter the pause to between 50 % and 100 %, so that many waiters do not all read and claim at the same time.
-        now.after(self.pause(now.since(self.changed_hands), poll_interval, 0.5 + 0.5 * jitter))
+        now.after(self.pause(held_for, poll_interval, 0.5 + 0.5 * jitter))
     }
 
     /// Closes the release window if the record has a new version, which means that some client has acquired the lock.
@@ -232,16 +241,15 @@ impl Contention {
         jitter: f64,
     ) {
         let window = self.window.take();
-        let has_waited_out = |window: &ReleaseWindow| claimed >= window.until;
         if let Some(unused) = &window
             && unused.is_open_turn
-            && has_waited_out(unused)
+            && claimed >= unused.until
         {
             self.open_turns.held_back(false, unused.until.since(unused.from), now);
         }
 
         // A streak continues only if this client has reacquired the lock before other clients could notice the release.
-        let others_had_chance = window.is_none_or(|window| window.yields || has_waited_out(&window));
+        let others_had_chance = window.is_none_or(|window| claimed >= window.streak_ends);
         if others_had_chance {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "less than 100")]
             let jitter = (jitter * 100.0) as u8;
@@ -280,6 +288,11 @@ impl Contention {
             return !has_waiters || held_for >= time_slice;
         }
 
+        // One hold is no loop, however long it is, so it does not delay this client's next caller.
+        if self.streak.turns > 1 && held_for >= LONG_STREAK {
+            return true;
+        }
+
         let factor = 1.0 + f64::from(self.streak.jitter) / 100.0;
         f64::from(self.streak.turns) > f64::from(STREAK_TURNS) * factor && held_for >= STREAK_TIME.mul_f64(factor)
     }
@@ -307,6 +320,9 @@ impl Contention {
         if holds_back && yields {
             // A short open turn must not reduce the time for which this client would have yielded anyway.
             window.until = window.until.max(noticed_by);
+        } else if holds_back {
+            // After a long hold, waiters read too rarely to notice an open turn, so it must not count as their chance.
+            window.streak_ends = noticed_by;
         }
         self.window = Some(window);
     }
@@ -323,7 +339,8 @@ impl Contention {
             self.pause(held_for, poll_interval, 1.0) + margin
         } else {
             // Perhaps nobody is waiting, so waste only a tenth of the hold time, without adding the margin on top.
-            (held_for / HOLD_DIVISOR).clamp(margin, longest_pause(poll_interval) + margin)
+            // A whole poll interval also suffices for waiters without early reads, such as Amazon's Java client.
+            (held_for / HOLD_DIVISOR).clamp(margin, poll_interval.saturating_add(margin))
         }
     }
 
@@ -334,7 +351,7 @@ impl Contention {
 
     fn open_turn(&self, known: &Observation, from: Moment, poll_interval: Duration) -> ReleaseWindow {
         let until = from.after(self.open_turn_length(poll_interval));
-        ReleaseWindow { version: known.version().cloned(), from, until, yields: true, is_open_turn: true }
+        ReleaseWindow { is_open_turn: true, ..ReleaseWindow::usual(known, from, until, true) }
     }
 
     fn open_turn_length(&self, poll_interval: Duration) -> Duration {

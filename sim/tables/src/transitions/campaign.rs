@@ -1,6 +1,7 @@
 //! The steps of a [`Campaign`] after each input, especially after the inputs that the simulator never produces.
 
 mod passing_on;
+mod yielding;
 
 use super::*;
 use crate::client::{Failed, LOCK, Memory, policy, version_at};
