@@ -144,6 +144,8 @@ pub struct Error {
 pub(crate) enum Occupant {
     Pause,
     ThisClient,
+    /// Another client held the lock during the wait, and another caller of this client has acquired it since.
+    ThisClientAfterOther,
     OtherClient,
     /// The lock has become free too late for this caller.
     Nobody,
@@ -175,6 +177,9 @@ impl Error {
             Occupant::Pause => "is paused by an operator: resume it",
             Occupant::ThisClient => {
                 "is still held by this client: other tasks keep it busy, or the waiting task holds it itself"
+            }
+            Occupant::ThisClientAfterOther => {
+                "was held by somebody else during the wait, and another task of this client has acquired it since: try again"
             }
             Occupant::OtherClient => "is still held by somebody else",
             Occupant::Nobody => "was held during the wait, and has been released or has expired since: try again",

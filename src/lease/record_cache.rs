@@ -40,6 +40,10 @@ pub(crate) struct CachedRecord {
     pub(super) has_attributes: bool,
     /// Whether the client has warned that a caller did not wait for a holder that looks dead.
     pub(super) has_warned: bool,
+    /// When a caller's read last showed the lock held by another client.
+    pub(super) other_holder_seen_at: Option<Moment>,
+    /// Until then no further long wait for this lock is logged.
+    pub(super) next_wait_log: Moment,
     /// The kinds of claims that may have to move a lock's data in the record. The cache does not keep that data, so
     /// such a claim must read the latest version itself.
     pub(super) movers: Movers,
@@ -158,14 +162,15 @@ enum EvictionOrder {
 }
 
 impl CachedRecord {
-    /// Who keeps a caller from getting the lock. `is_own` says whether this client has an acquisition of it whose
-    /// release is not over.
-    pub(super) fn occupant(&self, is_own: bool, fencing: FencingTokens, now: Moment) -> Occupant {
+    /// Who has kept the lock from the caller that `began` to wait at that moment. `is_own` says whether this client has
+    /// an acquisition of the lock whose release is not over.
+    pub(super) fn occupant(&self, is_own: bool, fencing: FencingTokens, began: Moment, now: Moment) -> Occupant {
         if self.known.observation.is_paused() {
             return Occupant::Pause;
         }
         if is_own {
-            return Occupant::ThisClient;
+            let has_waited_for_other = self.other_holder_seen_at.is_some_and(|seen_at| seen_at >= began);
+            return if has_waited_for_other { Occupant::ThisClientAfterOther } else { Occupant::ThisClient };
         }
 
         let absence = if fencing == FencingTokens::Disabled { Absence::Free } else { Absence::WaitsOutLease };

@@ -529,11 +529,11 @@ impl IntoFuture for Acquire {
 
     fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
-            let now = self.locks.context().clock.now();
+            let began = self.locks.context().clock.now();
             let wait_policy = match self.wait {
                 None => WaitPolicy::Unlimited,
                 Some(Duration::ZERO) => WaitPolicy::Try,
-                Some(wait) => WaitPolicy::Until(now.after(wait)),
+                Some(wait) => WaitPolicy::Until(began.after(wait)),
             };
             let locks = self.locks.clone();
             let wanted = self.take_keys()?;
@@ -544,7 +544,7 @@ impl IntoFuture for Acquire {
 
             let error = match self.send(&wanted, wait_policy).await {
                 Ok(Some(lock)) => return Ok(lock),
-                Ok(None) => wanted.timeout_error(&locks),
+                Ok(None) => wanted.timeout_error(&locks, began),
                 Err(error) => error,
             };
             Err(if is_short_wait { error.after_short_wait() } else { error })

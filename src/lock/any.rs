@@ -45,15 +45,16 @@ impl WantedKeys {
         Ok(Self::Any(locks.context().key_sets.get(&keys)))
     }
 
-    /// The error for a caller that has got none of the locks within its time limit. The error describes one of the locks.
-    pub(super) fn timeout_error(&self, locks: &LockClient) -> Error {
+    /// The error for a caller that `began` to wait at that moment, and has got none of the locks within its time limit.
+    /// The error describes one of the locks.
+    pub(super) fn timeout_error(&self, locks: &LockClient, began: Moment) -> Error {
         let keys = match self {
-            Self::One(key) => return locks.context().not_free(key),
+            Self::One(key) => return locks.context().not_free(key, began),
             Self::Any(set) => &set.keys,
         };
 
         // Prefer a lock that is not paused, so that the error reports a pause only if all the locks are paused.
-        let errors = keys.iter().map(|key| locks.context().not_free(key));
+        let errors = keys.iter().map(|key| locks.context().not_free(key, began));
         let error = errors.min_by_key(Error::is_paused);
         let error = error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, "no lock is free"));
         error.of_several(keys.len())

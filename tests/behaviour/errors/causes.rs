@@ -169,6 +169,44 @@ async fn wait_for_a_lock_of_the_same_client_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wait_for_a_dead_holder_whose_lock_another_task_wins_names_both() {
+    for wait_ms in [0, 1_000, 12_000] {
+        let _case = case!(wait_ms);
+        let [dead, locks] = lock_user().pair().await;
+        let _dead_lock = dead.acquire("job").await.unwrap();
+        cut(&dead.faults);
+        sleep(60_000).await;
+        let wait = || locks.acquire("job").wait_up_to(millis(wait_ms)).into_future();
+
+        let results: [_; 2] = tokio::join!(wait(), wait()).into();
+
+        let error = results.iter().find_map(|result| result.as_ref().err()).expect("only one task wins");
+        assert_contains(error, "was held by somebody else during the wait, and another task of this client has");
+        assert_eq!(error.holder(), Some(locks.owner()));
+
+        // A wait that begins after the takeover is a wait for this client alone.
+        sleep(1).await;
+        assert_error(wait().await, ErrorKind::Timeout, "is still held by this client");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_live_holder_whose_lock_another_task_wins_names_both() {
+    let [holder, locks] = lock_user().pair().await;
+    let lock = holder.acquire("job").await.unwrap();
+    let wait = || locks.acquire("job").wait_up_to(millis(5_000)).into_future();
+    let release = async {
+        sleep(4_000).await;
+        lock.release().await.unwrap();
+    };
+
+    let (first, second, ()) = tokio::join!(wait(), wait(), release);
+
+    drop(first.unwrap());
+    assert_error(second, ErrorKind::Timeout, "was held by somebody else during the wait, and another task");
+}
+
+#[tokio::test(start_paused = true)]
 async fn wait_that_is_too_short_for_a_takeover_says_so() {
     let [holder, waiter] = lock_user().pair().await;
     let _lock = holder.acquire("job").await.unwrap();
