@@ -33,6 +33,7 @@ mod sweep;
 mod table_monitor;
 mod table_state;
 mod term_history;
+mod wait_log;
 mod watchdog;
 mod write_failures;
 

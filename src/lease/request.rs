@@ -1,6 +1,7 @@
 //! The request for an acquisition, and the keeper's reply.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use aws_sdk_dynamodb::types::AttributeValue;
@@ -101,6 +102,9 @@ pub(crate) struct LockRequest {
     pub(crate) delete_on_release: bool,
     pub(crate) reentry: Reentry,
     pub(crate) creation: Creation,
+    /// Whether an operator's call takes the slot of a member of a group of shards. A member's own request has
+    /// [limits](AcquireRequest::limits) instead.
+    pub(crate) is_slot: bool,
     /// Set if the caller wants any one of several locks, and has an acquisition for each of them.
     pub(crate) choice: Option<Arc<SharedChoice>>,
 }
@@ -110,6 +114,7 @@ pub(crate) struct SharedChoice {
     /// The number of those locks.
     pub(crate) locks: u8,
     pub(crate) state: watch::Sender<Choice>,
+    pub(crate) has_logged_wait: AtomicBool,
 }
 
 /// The settings that only elections have.
@@ -145,6 +150,7 @@ impl LockRequest {
         delete_on_release: false,
         reentry: Reentry::Refused,
         creation: Creation::Allowed,
+        is_slot: false,
         choice: None,
     };
 }

@@ -61,6 +61,7 @@ impl LockClient {
     ///
     /// **Deadlocks are not detected.** Two callers that take two keys in opposite orders wait for each other, and a
     /// task that acquires a lock which it already holds waits for itself. Take keys in sorted order, or limit the wait.
+    /// A wait that has lasted a minute is logged at INFO with the lock's holder, and so is a takeover from a dead holder.
     ///
     /// Callers that share a client get the lock in the order of their arrival, and only one of them reads the record.
     /// The exception is overload: while callers are timing out, the newest caller goes first, because the oldest would
@@ -438,6 +439,13 @@ impl Acquire {
     #[cfg(feature = "shards")]
     pub(crate) fn for_work(mut self, limits: WorkLimits) -> Self {
         self.limits = Some(Box::new(limits));
+        self
+    }
+
+    /// Marks the lock as a member's slot, so that neither a wait nor a takeover is logged.
+    #[cfg(feature = "shards")]
+    pub(crate) fn for_slot(mut self) -> Self {
+        self.settings.is_slot = true;
         self
     }
 

@@ -157,7 +157,8 @@ async fn race_campaigns(
     request_for: impl Fn(&Key, Arc<SharedChoice>) -> AcquireRequest + Send,
 ) -> Result<Option<Lock>, Error> {
     let lock_count = u8::try_from(keys.len()).unwrap_or(MAX_CHOICES);
-    let choice = Arc::new(SharedChoice { locks: lock_count, state: watch::Sender::default() });
+    let choice = SharedChoice { locks: lock_count, state: watch::Sender::default(), has_logged_wait: false.into() };
+    let choice = Arc::new(choice);
 
     // The caller claims the first lock that a response shows as free. The keys are shuffled, so that callers which start
     // at the same time do not all claim the same lock.

@@ -230,6 +230,7 @@ async fn documented_trace_fields_match_traced_fields() {
 
     scenario.resign_by_operator().await;
     scenario.run_terms_lock_and_job().await;
+    scenario.wait_long_for_lock().await;
     scenario.overflow_event_queue().await;
 
     let documented: BTreeSet<String> = table("Trace events").into_iter().map(|row| row[0][0].clone()).collect();

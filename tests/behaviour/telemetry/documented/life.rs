@@ -122,6 +122,12 @@ impl Scenario {
         sleep(1_000).await;
     }
 
+    pub(super) async fn wait_long_for_lock(&self) {
+        let lock = self.locks.acquire("busy").await.unwrap();
+        assert_pending_for(65_000, "the wait", self.locks.acquire("busy")).await;
+        lock.release().await.unwrap();
+    }
+
     /// Each new elector queues telemetry events. The loop never yields, so no task can empty the queue meanwhile.
     pub(super) async fn overflow_event_queue(&self) {
         for number in 0..2_200 {
