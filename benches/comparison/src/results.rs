@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::HostUsage;
 use crate::scenario::{
-    Scenario, contention, cost, cut, degraded, failover, growth, handoff, holds, ladder, loss, many, overload, pause,
+    Scenario, batches, contention, cost, cut, degraded, failover, growth, handoff, holds, ladder, loss, many, overload,
+    pause,
 };
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,6 +36,9 @@ pub(crate) struct ScenarioRun {
     pub(crate) name: Scenario,
     pub(crate) date: String,
     pub(crate) revision: String,
+    /// The setup, if it is not that of the [`Results`]. See [`Scenario::suits_any_host`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) own_setup: Option<Setup>,
     /// The names and versions of the lock clients with which this library is compared.
     pub(crate) peers: Vec<String>,
     /// How many clients ran side by side. With 1, they ran one after the other.
@@ -54,6 +58,7 @@ pub(crate) struct Client {
     pub(crate) contention: Option<contention::Measurement>,
     pub(crate) overload: Option<Vec<overload::Load>>,
     pub(crate) holds: Option<holds::Measurement>,
+    pub(crate) batches: Option<batches::Measurement>,
     pub(crate) cost: Option<cost::Measurement>,
     pub(crate) failover: Option<failover::Measurement>,
     pub(crate) handoff: Option<handoff::Measurement>,
@@ -82,6 +87,7 @@ impl Client {
             Scenario::Contention => self.contention = new.contention,
             Scenario::Overload => self.overload = new.overload,
             Scenario::Holds => self.holds = new.holds,
+            Scenario::Batches => self.batches = new.batches,
             Scenario::Cost => self.cost = new.cost,
             Scenario::Failover => self.failover = new.failover,
             Scenario::Handoff => self.handoff = new.handoff,
@@ -128,6 +134,7 @@ mod tests {
             name,
             date: String::new(),
             revision: revision.into(),
+            own_setup: None,
             peers: Vec::new(),
             clients_at_once: 1,
             host_usage: HostUsage { minutes: 1.0, load_mean: 0.0, load_max: 0.0, cpus_percent: 0.0 },

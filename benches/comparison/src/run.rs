@@ -17,7 +17,8 @@ use crate::report;
 use crate::results::{Client, Results, ScenarioRun, Setup};
 use crate::scenario::plan::Plan;
 use crate::scenario::{
-    Scenario, contention, cost, cut, degraded, failover, growth, handoff, holds, ladder, loss, many, overload, pause,
+    Scenario, batches, contention, cost, cut, degraded, failover, growth, handoff, holds, ladder, loss, many, overload,
+    pause,
 };
 
 #[derive(Debug, Args)]
@@ -94,13 +95,24 @@ impl Run<'_> {
         let runs_all_scenarios = self.options.only.is_empty();
 
         match Results::read(&path) {
-            Ok(stored) if stored.setup == self.setup => Ok(stored),
+            Ok(stored) if self.fits(&stored.setup) => Ok(stored),
             stored if path.exists() && !runs_all_scenarios => {
                 let setup = stored?.setup;
                 anyhow::bail!("{} is from {setup:?}: run all scenarios, or choose another --out", path.display())
             }
             _ => Ok(Results { setup: self.setup.clone(), ..Results::default() }),
         }
+    }
+
+    /// Whether the results of this run can stand beside those that were measured with the setup `stored`.
+    fn fits(&self, stored: &Setup) -> bool {
+        let only = &self.options.only;
+        let suits_any_host = !only.is_empty() && only.iter().all(|scenario| scenario.suits_any_host());
+        if !suits_any_host {
+            return *stored == self.setup;
+        }
+
+        *stored == Setup { host: stored.host.clone(), profile: stored.profile.clone(), ..self.setup.clone() }
     }
 
     /// Runs the scenarios, up to `at_once` of them concurrently. Returns the failures.
@@ -124,17 +136,19 @@ impl Run<'_> {
 
         let clients_at_once = at_once.min(outcomes.len());
         let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+        let mut results = self.stored_results()?;
+        let has_own_setup = self.setup != results.setup;
         let run = ScenarioRun {
             name: scenario,
             date: OffsetDateTime::from(wall_clock()).format(&Rfc3339)?,
             revision: self.revision.clone(),
+            own_setup: has_own_setup.then(|| self.setup.clone()),
             peers: self.peers.clone(),
             clients_at_once,
             host_usage,
             failures: failures.clone(),
         };
 
-        let mut results = self.stored_results()?;
         results.replace(run, clients);
         report::write(&results, &self.options.out)?;
         Ok(failures)
@@ -161,6 +175,7 @@ async fn run_scenario(scenario: Scenario, plan: &Plan, kind: &Kind, client: &mut
         Scenario::Contention => client.contention = Some(contention::run(plan, kind).await?),
         Scenario::Overload => client.overload = Some(overload::run(plan, kind).await?),
         Scenario::Holds => client.holds = Some(holds::run(plan, kind).await?),
+        Scenario::Batches => client.batches = Some(batches::run(plan, kind).await?),
         Scenario::Slow => client.slow = Some(degraded::run_slow(plan, kind).await?),
         Scenario::Dead => client.dead = Some(degraded::run_dead(plan, kind).await?),
         Scenario::Cost => client.cost = Some(cost::run(plan, kind).await?),

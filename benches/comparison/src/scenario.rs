@@ -1,6 +1,7 @@
 //! The benchmark's scenarios. Each scenario is a function that measures one lock client against a fresh embedded
 //! database.
 
+pub(crate) mod batches;
 mod claims;
 pub(crate) mod contention;
 pub(crate) mod cost;
@@ -33,6 +34,7 @@ pub(crate) enum Scenario {
     Contention,
     Overload,
     Holds,
+    Batches,
     Cost,
     Slow,
     Dead,
@@ -53,6 +55,11 @@ impl Scenario {
     /// processor time, or saturate the host.
     pub(crate) fn measures_waiting(self) -> bool {
         !matches!(self, Self::Crowds | Self::Overload | Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
+    }
+
+    /// Whether the scenario's figures are so many seconds of waiting that neither host nor Cargo profile matter.
+    pub(crate) fn suits_any_host(self) -> bool {
+        self == Self::Batches
     }
 
     /// Whether the clients must be measured one at a time. `contention` is such a scenario because the Java client

@@ -8,7 +8,7 @@ use dynamo_elector_rig::peer::{JAVA_BUILD, java_jar};
 
 use crate::network::Table;
 use crate::scenario::Scenario::{
-    self, Contention, Cost, Crowds, Cut, Dead, Growth, Holds, Ladder, Loops, Loss, Many, Overload, Slow,
+    self, Batches, Contention, Cost, Crowds, Cut, Dead, Growth, Holds, Ladder, Loops, Loss, Many, Overload, Slow,
 };
 
 /// The table of all clients but dynamodb-lease.
@@ -66,7 +66,7 @@ impl Kind {
         // locks renew their leases with the same code, so each scenario that measures processor time runs with only one
         // of the two.
         let elector = Self {
-            without: &[Loops, Crowds, Contention, Overload, Holds, Many, Ladder],
+            without: &[Loops, Crowds, Contention, Overload, Holds, Batches, Many, Ladder],
             ..Self::this_crate("elector")?
         };
         let lock = Self { without: &[Growth], ..Self::this_crate("lock")? };
@@ -125,7 +125,7 @@ impl Kind {
     fn variants(self) -> [Self; 3] {
         let timeouts = self.tuned("timeouts", Tuning::Timeouts, &[Loss, Slow, Dead, Cut]);
         let short_poll =
-            self.tuned("short poll", Tuning::Poll(Duration::from_millis(50)), &[Contention, Overload, Cost]);
+            self.tuned("short poll", Tuning::Poll(Duration::from_millis(50)), &[Contention, Overload, Batches, Cost]);
         [self, timeouts, short_poll]
     }
 

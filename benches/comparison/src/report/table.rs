@@ -1,10 +1,11 @@
 //! The main figures of each scenario, with one column for each client.
 
 use crate::results::Client;
+use crate::scenario::batches::{self, Wait};
 use crate::scenario::contention::{Once, Workers};
 use crate::scenario::cut;
 use crate::scenario::many::Round;
-use crate::statistics::SECONDS_PER_HOUR;
+use crate::statistics::{SECONDS_PER_HOUR, Summary};
 
 /// Formats one figure of a client. Returns `None` if the client has not run the figure's scenario.
 type Figure = fn(&Client) -> Option<String>;
@@ -13,11 +14,12 @@ type Figure = fn(&Client) -> Option<String>;
 type Rows = &'static [(&'static str, Figure)];
 
 /// The title and the rows of each table.
-const TABLES: [(&str, Rows); 6] = [
+const TABLES: [(&str, Rows); 7] = [
     ("contention", CONTENTION),
     ("loops: fewest, mean, most turns; lock in use; price of a turn", LOOPS),
     ("overload, at a round trip of 50 ms: turns served in 7 s; price of a turn", OVERLOAD),
     ("waiting", WAITING),
+    ("one waiter beside a loop: median and longest wait, s; waiters that got the lock", BATCHES),
     ("faults", FAULTS),
     ("many locks", MANY),
 ];
@@ -81,6 +83,15 @@ const WAITING: Rows = &[
         Some(format!("{:.0}", client.handoff.as_ref()?.notice_ms.p50))
     }),
     ("… release to next holder, p50 ms", |client| Some(format!("{:.0}", client.handoff.as_ref()?.gap_ms.p50))),
+];
+
+const BATCHES: Rows = &[
+    ("batches of 0.5 to 1.5 s", |client| client.batches.as_ref().map(|batches| beside_a_loop(batches, &batches.short))),
+    ("… of 10 to 15 s", |client| client.batches.as_ref().map(|batches| beside_a_loop(batches, &batches.medium))),
+    ("… of 50 to 60 s", |client| client.batches.as_ref().map(|batches| beside_a_loop(batches, &batches.long))),
+    ("workers that failed, which may shorten a wait", |client| {
+        Some(client.batches.as_ref()?.failed_workers.to_string())
+    }),
 ];
 
 const FAULTS: Rows = &[
@@ -149,6 +160,17 @@ fn in_a_loop(client: &Client, workers: Workers) -> Option<String> {
     let in_use = found.in_use_percent;
     let price = found.microdollars_per_turn;
     Some(format!("{}, {:.0}, {}; {in_use:.0} %; {price:.1} µ$", turns.min, turns.mean, turns.max))
+}
+
+fn beside_a_loop(batches: &batches::Measurement, waits: &[Wait]) -> String {
+    let seconds: Vec<f64> = waits.iter().map(|wait| wait.seconds.unwrap_or(f64::INFINITY)).collect();
+    let Summary { p50, max, count, .. } = Summary::of(&seconds);
+    let served = waits.iter().filter(|wait| wait.seconds.is_some()).count();
+
+    let text = |seconds: f64| {
+        if seconds.is_finite() { format!("{seconds:.1}") } else { format!("over {:.0}", batches.max_wait_seconds) }
+    };
+    format!("{}, {}; {served} of {count}", text(p50), text(max))
 }
 
 /// Selects one measurement of the scenario `overload`, by the number of clients and the rate of callers.
