@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::lease::{FailedRequest, LeaseEvent, LeaseObserver, WriteFailures};
-use crate::protocol::WaitPolicy;
+use crate::protocol::{Moment, WaitPolicy};
 use crate::store::Key;
 use crate::telemetry::{Event, LockEvent, LogLevel, Name, Telemetry, Warnings};
 
@@ -39,7 +39,7 @@ impl LockEvents {
         failures: Arc<FailureLog>,
         wait_policy: WaitPolicy,
     ) -> Self {
-        let is_wait_unlimited = wait_policy == WaitPolicy::Unlimited;
+        let is_wait_unlimited = matches!(wait_policy, WaitPolicy::Unlimited | WaitPolicy::Until(Moment::NEVER));
         Self {
             key: key.to_string().into(),
             telemetry,

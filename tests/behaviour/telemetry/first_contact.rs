@@ -22,10 +22,19 @@ enum Waiter {
     Schedule,
     Shards,
     Lock,
+    /// As the command `lock` waits by default.
+    LockWithEndlessLimit,
 }
 
-const WAITERS: [Waiter; 6] =
-    [Waiter::Run, Waiter::OnElected, Waiter::Campaign, Waiter::Schedule, Waiter::Shards, Waiter::Lock];
+const WAITERS: [Waiter; 7] = [
+    Waiter::Run,
+    Waiter::OnElected,
+    Waiter::Campaign,
+    Waiter::Schedule,
+    Waiter::Shards,
+    Waiter::Lock,
+    Waiter::LockWithEndlessLimit,
+];
 
 /// The errors that `waiter` logs in three minutes, during which it must keep waiting.
 async fn errors_of(waiter: Waiter, locks: &LockClient, lines: &Lines) -> Vec<String> {
@@ -52,6 +61,7 @@ async fn errors_of(waiter: Waiter, locks: &LockClient, lines: &Lines) -> Vec<Str
                 shards.run(async |_| Ok(())).await.unwrap();
             }
             Waiter::Lock => drop(locks.acquire("job").await.unwrap()),
+            Waiter::LockWithEndlessLimit => drop(locks.acquire("job").wait_up_to(seconds(u64::MAX)).await.unwrap()),
         }
     };
 
