@@ -162,7 +162,7 @@ async fn summary(response: Response) -> String {
     format!("{status} {}", str::from_utf8(&body).unwrap().trim_end())
 }
 
-const OWN_URL: &str = "503 the leader advertises the URL of this replica";
+const OWN_URL: &str = "503 the leader's URL leads back to this replica";
 
 #[tokio::test(start_paused = true)]
 async fn restarted_leader_does_not_redirect_to_itself() {
