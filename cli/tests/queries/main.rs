@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue fails")]
 
 mod blindness;
+mod blocked_leader;
 mod bounds;
 mod changes;
 mod completions;
