@@ -78,12 +78,16 @@ impl JobRecord {
 
         if let Some(state) = &state {
             // Skip telemetry for a record with a larger fencing token, because the later leader reports its own writes.
-            if state.token <= self.fencing_token {
+            let is_replaced = state.token > self.fencing_token;
+            if !is_replaced {
                 self.update_telemetry(state);
             }
 
             let failures = self.failure_tracker.on_record(state);
-            self.report_failures(failures);
+            if is_replaced {
+                self.telemetry.failures_unconfirmed(&failures);
+            }
+            self.call_on_failure(failures);
 
             self.outcomes.retain(|occurrence, _| {
                 let is_running = state.open.iter().any(|run| run.occurrence == *occurrence && run.is_in_progress());
@@ -109,8 +113,14 @@ impl JobRecord {
         state.ahead_until(&self.timetable, self.clock.now())
     }
 
+    /// Logs failures that this process has not seen in the record, and passes them to `on_failure`.
+    pub(super) fn report_unconfirmed(&mut self, failures: Vec<FailureReport>) {
+        self.telemetry.failures_unconfirmed(&failures);
+        self.call_on_failure(failures);
+    }
+
     /// Calls the user's `on_failure` for each report.
-    pub(super) fn report_failures(&mut self, failures: Vec<FailureReport>) {
+    fn call_on_failure(&mut self, failures: Vec<FailureReport>) {
         for report in failures {
             // A missed occurrence had no attempt, and so has no outcome.
             let outcome = if report.attempts > 0 { self.outcomes.remove(&report.occurrence) } else { None };

@@ -76,7 +76,7 @@ impl PostTermWrites {
 fn report_before_exit(record: &mut JobRecord, control: &JobControl) {
     let is_leaving = true;
     let summary = record.failure_tracker.on_term_end(&record.job_term, control, is_leaving, record.clock.now());
-    record.report_failures(summary.failures);
+    record.report_unconfirmed(summary.failures);
 }
 
 /// Retries until the results are recorded. After `stop` has fired, there is one last try.
@@ -100,7 +100,7 @@ async fn retry_until_recorded(record: &mut JobRecord, control: &JobControl, stop
 
     // An unconfirmed write may have recorded a failure, which the next leader would then not report.
     let failures = record.failure_tracker.give_up();
-    record.report_failures(failures);
+    record.report_unconfirmed(failures);
 }
 
 /// Reads the record again, and executes the job's steps until nothing is left to write.
