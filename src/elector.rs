@@ -6,6 +6,7 @@ mod builder;
 mod run_until;
 
 mod campaign;
+mod polled_run;
 mod run;
 
 mod follow;

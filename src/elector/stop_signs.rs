@@ -1,17 +1,9 @@
 //! Records what a scheduled run has learned about having to stop. The `Ok` of a run that was told to stop does not prove
 //! that its work is done.
 
-use std::sync::Arc;
-
 use parking_lot::Mutex;
 
-use super::Elector;
 use crate::lease::Shortfall;
-
-tokio::task_local! {
-    /// The elector and the signs of the run that this task polls.
-    static POLLED_RUN: (Elector, Arc<SharedStopSigns>);
-}
 
 /// A run shares this with its views of the leadership.
 pub(crate) type SharedStopSigns = Mutex<StopSigns>;
@@ -53,23 +45,5 @@ impl StopSigns {
             Shortfall::Ending => self.has_run_short = true,
             Shortfall::OnlyCertainFor(_) => self.has_asked_too_much = true,
         }
-    }
-}
-
-impl Elector {
-    /// Polls `run` so that its calls of [`leadership`](Self::leadership) are recorded in `signs`.
-    #[cfg(feature = "schedule")]
-    pub(crate) fn with_stop_signs<F: Future>(
-        &self,
-        signs: &Arc<SharedStopSigns>,
-        run: F,
-    ) -> impl Future<Output = F::Output> + use<F> {
-        POLLED_RUN.scope((self.clone(), Arc::clone(signs)), run)
-    }
-
-    /// The signs of the run of this elector that the current task polls, if it polls one.
-    pub(super) fn signs_of_polled_run(&self) -> Option<Arc<SharedStopSigns>> {
-        let (elector, signs) = POLLED_RUN.try_get().ok()?;
-        if Arc::ptr_eq(&elector.inner, &self.inner) { Some(signs) } else { None }
     }
 }
