@@ -7,6 +7,7 @@
 //! | Which subcommands exist, with which options? | [`commands`] |
 //! | What do the HTTP API, the web UI and the terminal UI serve? | [`http`], [`top`] |
 //! | Which locks and leases does `serve` hold on behalf of its clients? | [`broker`] |
+//! | What does an operator's request write, and what is its outcome? | [`requests`] |
 //! | What is known about an election? | [`view`] |
 //! | How is a crontab parsed? | [`crontab`] |
 //! | When does a supervised command run, and what stops it? | [`supervisor`] |
@@ -31,6 +32,7 @@ mod http;
 mod input;
 mod metrics;
 mod output;
+mod requests;
 mod supervisor;
 mod top;
 mod view;

@@ -4,17 +4,16 @@
 //! | --- | --- |
 //! | Which elections are there? | [`table`], [`scan`], [`once_record`] and [`discovery`], or the electors of this process |
 //! | What is kept for each election? | [`tracked_election`] |
-//! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`] |
+//! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`], [`operator_waits`] |
 //! | When is a state unknown? | [`read_progress`] |
 //! | Is the leader alive? | [`liveness`] |
 //! | Who leads, and what is wrong? | [`snapshot`], [`record`], [`problem`], [`failed_terms`], [`headline`], [`mark`] |
 //! | Which changes of leader does `watch` print? | [`leader_changes`] |
 //! | Which terms came before? | [`terms`], [`observed_history`], [`polled_term`] |
 //! | Who owns which shard? | [`groups`] |
-//! | How are the scheduled jobs doing? | [`schedules`], [`job`] |
+//! | How are the scheduled jobs doing? | [`schedules`], [`schedule_target`], [`job`] |
 //! | Does a name belong to a shard group or a semaphore? | [`non_election_names`] |
 //! | Is a name both an election and a shard group? | [`same_name`] |
-//! | What is the outcome of an operator's request? | [`requests`] |
 
 mod discovery;
 pub(crate) mod failed_terms;
@@ -28,6 +27,7 @@ mod mark;
 pub(crate) mod non_election_names;
 mod observed_history;
 pub(crate) mod once_record;
+mod operator_waits;
 mod polled_term;
 pub(crate) mod problem;
 mod process_title;
@@ -35,11 +35,11 @@ mod read_cache;
 mod read_progress;
 mod read_schedule;
 pub(crate) mod record;
-pub(crate) mod requests;
 pub(crate) mod same_name;
 pub(crate) mod scan;
+mod schedule_target;
 pub(crate) mod schedules;
-mod slow_stop;
+pub(crate) mod slow_stop;
 mod snapshot;
 mod table;
 mod table_reads;
@@ -63,8 +63,7 @@ pub(crate) use lease::{RemainingLease, Renewal};
 pub(crate) use mark::Mark;
 use read_cache::{MAX_TERMS_AGE, READ_TIMEOUT};
 pub(crate) use read_progress::{Patience, ReadFailure, read_once};
-pub(crate) use requests::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest, default_operator_name};
-use requests::{RequestSubject, RequestTracker};
+pub(crate) use schedule_target::ScheduleTarget;
 pub(crate) use snapshot::ElectionSnapshot;
 pub(crate) use table::{TableOptions, TableView};
 pub(crate) use terms::{Term, TermEnd};
@@ -87,7 +86,6 @@ pub(crate) struct View {
     pub(crate) groups: groups::TrackedGroups,
     pub(crate) schedules: schedules::TrackedSchedules,
     pub(crate) locks: LockClient,
-    pub(crate) requests: RequestTracker,
     pub(crate) discovery: discovery::Discovery,
     /// Set while none of the records that `ui` or `top` polls can be read.
     failure_of_all_reads: Mutex<Option<ReadFailure>>,
@@ -104,7 +102,6 @@ impl View {
             groups: groups::TrackedGroups::new(changed.clone()),
             schedules: schedules::TrackedSchedules::new(changed.clone()),
             locks: locks.clone(),
-            requests: RequestTracker::new(changed.clone()),
             discovery: discovery::Discovery::default(),
             failure_of_all_reads: Mutex::default(),
             changed,
@@ -257,6 +254,11 @@ impl View {
         self.changed.subscribe()
     }
 
+    /// The counter behind [`changes`](Self::changes), for what is displayed beside the view.
+    pub(crate) fn change_counter(&self) -> watch::Sender<u64> {
+        self.changed.clone()
+    }
+
     /// Reads whether an election's record is held. `None` if the table has no such record.
     pub(crate) async fn is_led(&self, name: &str) -> Result<Option<bool>, Error> {
         let record = self.locks.get(self.key(name)).await?;
@@ -268,23 +270,12 @@ impl View {
         read_once(Patience::ONE_REQUEST, self.locks.get(self.key(name))).await
     }
 
-    /// Starts an operator's request in the background. The election need not be one that this view tracks.
-    pub(crate) fn instruct(&self, name: &str, request: ElectionRequest) -> Result<TrackedRequest, TrackRequestError> {
-        let subject = RequestSubject::Election(request.clone());
-        self.requests.follow(name, subject, |wait| request.carry_out(self.locks.clone(), self.key(name), wait))
+    /// Reads an election's record more often until the result is dropped. `None` if the election is not tracked.
+    pub(crate) fn begin_operator_wait(&self, name: &str) -> Option<operator_waits::OperatorWait> {
+        self.tracked(name).map(|election| election.operator_waits.begin())
     }
 
-    /// The running requests for an election, and the recently ended ones whose outcomes still hold. The latest comes
-    /// first.
-    pub(crate) fn recent_requests(&self, name: &str) -> Vec<TrackedRequest> {
-        let mut requests = self.requests.recent(name, |subject| matches!(subject, RequestSubject::Election(_)));
-        if let Some(election) = self.election(name) {
-            requests.retain(|request| !request.is_outdated_by(&election));
-        }
-        requests
-    }
-
-    fn key(&self, name: &str) -> Key {
+    pub(crate) fn key(&self, name: &str) -> Key {
         self.lock().get(name).and_then(|election| election.key.clone()).unwrap_or_else(|| Key::new(name))
     }
 

@@ -188,7 +188,7 @@ const CLI_LAYERS: &[&[&str]] = &[
     &["connect"],
     &["supervisor"],
     &["crontab", "view"],
-    &["broker"],
+    &["broker", "requests"],
     &["http", "top"],
     &["commands"],
     &["main"],

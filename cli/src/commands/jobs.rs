@@ -14,8 +14,9 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
 use crate::output::Output;
-use crate::view::requests::job::{JobAction, JobRequest, StoredJobAction};
-use crate::view::requests::{OutcomeKind, RequestOutcome, RequestWait, ScheduleTarget};
+use crate::requests::job::{JobAction, JobRequest, StoredJobAction};
+use crate::requests::{OutcomeKind, RequestOutcome, RequestWait};
+use crate::view::ScheduleTarget;
 use backfill_range::BackfillBound;
 
 #[derive(Debug, Args)]

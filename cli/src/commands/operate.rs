@@ -10,7 +10,7 @@ use dynamo_elector::LockClient;
 
 use crate::connect::{StoreOptions, connect};
 use crate::output::{InvalidInput, Output, shell_quote};
-use crate::view::ElectionChange;
+use crate::requests::ElectionChange;
 use crate::view::non_election_names::group_of_record;
 use instructions::{InstructionOptions, PauseOptions, StepDownOptions, TransferOptions};
 use repair_retire::{OperatorContext, RecordChangeOptions, RepairOptions};

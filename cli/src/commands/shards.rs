@@ -14,11 +14,11 @@ use crate::connect::{StoreOptions, connect};
 use crate::exit;
 use crate::input::Name;
 use crate::output::{Colour, InvalidInput, Output, ago, millis, print_bytes};
+use crate::requests::shards::{GroupChange, refuse_old_checkpoints};
+use crate::requests::{RequestOutcome, RequestWait};
 use crate::view::groups::{Group, Member, read_verified, verify_unless_member_alive};
 use crate::view::job::since;
 use crate::view::liveness::WatchPolicy;
-use crate::view::requests::shards::{GroupChange, refuse_old_checkpoints};
-use crate::view::requests::{RequestOutcome, RequestWait};
 
 /// Accepts a recent timestamp in a member's record as proof of life, so that a command rarely waits for a heartbeat.
 const QUICK_CHECK: WatchPolicy = WatchPolicy { needs_heartbeat: false, ..WatchPolicy::FOR_HEARTBEAT };

@@ -13,6 +13,7 @@ use super::request::{ApiError, QueryParams};
 use super::transition_log::{ElectionFilter, TransitionLog};
 use crate::broker::Broker;
 use crate::metrics::Metrics;
+use crate::requests::RequestTracker;
 use crate::view::View;
 
 /// The maximum number of event streams and long polls that may be open concurrently.
@@ -27,6 +28,7 @@ pub(super) struct ApiState {
     pub(super) transitions: TransitionLog,
     /// The snapshots and histories of elections, for the web UI, `/v1/history` and operators' requests.
     pub(super) view: Arc<View>,
+    pub(super) requests: RequestTracker,
     pub(super) metrics: Arc<Metrics>,
     pub(super) authorizer: Authorizer,
     /// Each open event stream or long poll holds one of these permits.
@@ -46,7 +48,18 @@ impl ApiState {
     ) -> Arc<Self> {
         let transitions = TransitionLog::new(elections.len());
         let subscriber_permits = Arc::new(Semaphore::new(MAX_SUBSCRIBERS));
-        Arc::new(Self { elections, broker, transitions, view, metrics, authorizer, subscriber_permits, closing })
+        let requests = RequestTracker::new(view.change_counter());
+        Arc::new(Self {
+            elections,
+            broker,
+            transitions,
+            view,
+            requests,
+            metrics,
+            authorizer,
+            subscriber_permits,
+            closing,
+        })
     }
 
     fn election_index(&self, name: &str) -> Result<usize, ApiError> {

@@ -21,9 +21,8 @@ use super::election::SCHEMA;
 use super::listener::Peer;
 use super::request::{ApiError, QueryParams, error_response, unavailable};
 use crate::output::{ErrorText, millis};
+use crate::requests::{ElectionChange, ElectionRequest, RequestOutcome, TrackRequestError, TrackedRequest};
 use crate::view::non_election_names::{group_of_record, hint_at_other_kind};
-use crate::view::requests::RequestOutcome;
-use crate::view::{ElectionChange, ElectionRequest, TrackRequestError, TrackedRequest};
 
 /// The timeout of the read that checks whether an election exists and has a leader.
 const RECORD_READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +110,7 @@ async fn submit_request(
         return Err(bad_request("this record belongs to a group of shards: use the verb `shards`"));
     }
 
-    let request = api.view.instruct(name, order).map_err(|error| match error {
+    let request = api.requests.instruct(&api.view, name, order).map_err(|error| match error {
         TrackRequestError::Invalid(_) => bad_request("a name or reason must be one line of 1 to 256 bytes"),
         TrackRequestError::Busy => unavailable("too many requests are in progress"),
     })?;
@@ -125,7 +124,7 @@ const fn bad_request(message: &'static str) -> ApiError {
 }
 
 async fn request_status(State(api): State<Arc<ApiState>>, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let Some(request) = id.parse().ok().and_then(|id| api.view.requests.get(id)) else {
+    let Some(request) = id.parse().ok().and_then(|id| api.requests.get(id)) else {
         return Err(ApiError(StatusCode::NOT_FOUND, "this request is unknown or has expired"));
     };
     Ok(Json(OperatorRequestDocument::from(request)).into_response())

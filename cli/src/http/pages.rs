@@ -44,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api_state::ApiState;
 use super::authorization::Authorizer;
+use crate::requests::RequestTracker;
 use crate::view::View;
 use page_state::{ErrorPage, PageState};
 use sent_forms::SentForms;
@@ -64,7 +65,12 @@ pub(super) fn routes(
     let has_election_api = api.is_some();
     let stream_permits = Arc::new(Semaphore::new(MAX_LIVE_PAGES));
     let sent_forms = SentForms::default();
-    let pages = Arc::new(PageState { view: Arc::clone(view), authorizer, api, sent_forms, stream_permits, closing });
+    let requests = match &api {
+        Some(api) => api.requests.clone(),
+        None => RequestTracker::new(view.change_counter()),
+    };
+    let pages =
+        Arc::new(PageState { view: Arc::clone(view), requests, authorizer, api, sent_forms, stream_permits, closing });
 
     let routes = Router::new()
         .route("/ui", get(async || Redirect::permanent("ui/")))

@@ -12,7 +12,8 @@ use ratatui::widgets::{
 use super::elections_screen::ElectionsScreen;
 use super::marks;
 use crate::output::{ago, escape, format_live_duration};
-use crate::view::{ElectionChange, ElectionSnapshot, RemainingLease, Term, groups, headline};
+use crate::requests::ElectionChange;
+use crate::view::{ElectionSnapshot, RemainingLease, Term, groups, headline};
 
 /// The height of the details pane below the table.
 const DETAILS_HEIGHT: u16 = 9;

@@ -7,11 +7,11 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::jobs_screen::JobsScreen;
 use super::navigation_keys::row_after_key;
-use crate::view::groups::GroupReadResult;
-use crate::view::{
-    ElectionChange, ElectionRequest, ElectionSnapshot, Renewal, Term, TrackRequestError, TrackedRequest, View,
-    default_operator_name,
+use crate::requests::{
+    ElectionChange, ElectionRequest, RequestTracker, TrackRequestError, TrackedRequest, default_operator_name,
 };
+use crate::view::groups::GroupReadResult;
+use crate::view::{ElectionSnapshot, Renewal, Term, View};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SortOrder {
@@ -53,6 +53,7 @@ impl SortOrder {
 
 pub(super) struct ElectionsScreen {
     view: Arc<View>,
+    requests: RequestTracker,
     pub(super) title: String,
     pub(super) error: Option<String>,
     pub(super) sort: SortOrder,
@@ -77,6 +78,7 @@ impl ElectionsScreen {
     pub(super) fn new(view: Arc<View>) -> Self {
         Self {
             title: view.title.clone(),
+            requests: RequestTracker::new(view.change_counter()),
             view,
             error: None,
             sort: SortOrder::State,
@@ -132,7 +134,7 @@ impl ElectionsScreen {
         self.renewals = self.view.renewals(name);
         let schedule = self.view.schedules.get(name);
         self.job_summary = schedule.zip(election).map(|(schedule, election)| schedule.latest().summary(election));
-        self.request = self.view.recent_requests(name).into_iter().next();
+        self.request = self.requests.recent_for_election(&self.view, name).into_iter().next();
     }
 
     /// Handles a key press, and returns whether `top` should quit.
@@ -207,7 +209,7 @@ impl ElectionsScreen {
     }
 
     fn instruct(&mut self, name: &str, request: ElectionRequest) {
-        self.failure = self.view.instruct(name, request).err().map(|why| match why {
+        self.failure = self.requests.instruct(&self.view, name, request).err().map(|why| match why {
             TrackRequestError::Invalid(_) => "nothing was done: $USER and the name of this machine are too long",
             TrackRequestError::Busy => "nothing was done: too many requests are in progress",
         });

@@ -14,11 +14,11 @@ use tokio::sync::watch;
 use super::marks;
 use super::navigation_keys::row_after_key;
 use crate::output::{escape, format_duration};
+use crate::requests::job::{JobAction, SeenJob};
+use crate::requests::{OutcomeKind, RequestOutcome, RequestWait, default_operator_name};
+use crate::view::ElectionSnapshot;
 use crate::view::job::{JobView, RunView};
-use crate::view::requests::job::{JobAction, SeenJob};
-use crate::view::requests::{OutcomeKind, RequestOutcome, RequestWait};
 use crate::view::schedules::TrackedSchedule;
-use crate::view::{ElectionSnapshot, default_operator_name};
 
 /// The height of the details pane below the table.
 const DETAILS_HEIGHT: u16 = 10;
@@ -93,7 +93,7 @@ impl JobsScreen {
         };
 
         tokio::spawn(async move {
-            let result = match schedule.send_request(action, &job, &default_operator_name(), "", &seen).await {
+            let result = match action.send(&schedule, &job, &default_operator_name(), "", &seen).await {
                 Ok(mut request) => request.outcome(RequestWait::in_background(show.clone())).await,
                 Err(error) if error.kind() == ErrorKind::Refused => {
                     Ok(RequestOutcome::new(OutcomeKind::Refused, error.to_string()))

@@ -229,7 +229,7 @@ async fn keys_select_sort_and_quit() {
 #[tokio::test]
 async fn election_is_paused_and_resumed_after_a_confirmation() {
     let (view, _leader) = view().await;
-    let mut screen = ElectionsScreen::new(Arc::clone(&view));
+    let mut screen = ElectionsScreen::new(view);
     let press = |screen: &mut ElectionsScreen, code| assert!(!screen.press(KeyEvent::new(code, KeyModifiers::NONE)));
     screen.update();
 
@@ -240,13 +240,14 @@ async fn election_is_paused_and_resumed_after_a_confirmation() {
     assert!(prompt.contains("Pause jobs? y/N"), "{prompt}");
     assert!(!prompt.contains("Runs are stopped"), "the election has no scheduled jobs: {prompt}");
     press(&mut screen, KeyCode::Esc);
-    assert!(view.recent_requests("jobs").is_empty(), "it was cancelled");
+    screen.update();
+    assert!(screen.request.is_none(), "it was cancelled");
 
     press(&mut screen, KeyCode::Char('p'));
     press(&mut screen, KeyCode::Char('y'));
     wait_for_text(&mut screen, "‖ jobs").await;
     wait_for_text(&mut screen, "none (paused)").await;
-    let by = crate::view::default_operator_name();
+    let by = crate::requests::default_operator_name();
     wait_for_text(&mut screen, &format!("Paused by {by}")).await;
 
     press(&mut screen, KeyCode::Char('h'));

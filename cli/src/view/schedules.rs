@@ -5,15 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::schedule::JobStatus;
-use dynamo_elector::{Error, ErrorKind, Key, LockClient};
+use dynamo_elector::{ErrorKind, Key, LockClient};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
 use super::liveness::Liveness;
 use super::read_progress::{Patience, ReadFailure, ReadProgress, read_once};
-use super::requests::ScheduleTarget;
-use super::requests::job::{JobAction, JobRequest, SeenJob};
+use super::schedule_target::ScheduleTarget;
 use super::snapshot::ElectionSnapshot;
 
 /// The shortest delay between two reads of a schedule.
@@ -41,7 +40,7 @@ pub(crate) struct TrackedSchedules {
 
 #[derive(Debug)]
 pub(crate) struct TrackedSchedule {
-    target: ScheduleTarget,
+    pub(crate) target: ScheduleTarget,
     latest: watch::Sender<JobsSnapshot>,
     progress: ReadProgress,
     /// The earliest time of the next read. This mutex is held during a read.
@@ -171,20 +170,9 @@ impl TrackedSchedule {
         });
     }
 
-    /// Writes an operator's request to the table, and expires the cache so that the next read shows the request.
-    pub(crate) async fn send_request(
-        &self,
-        action: JobAction,
-        job: &str,
-        by: &str,
-        reason: &str,
-        seen: &SeenJob,
-    ) -> Result<JobRequest, Error> {
-        let result = action.store_as_seen(&self.target, job, by, reason, seen).await;
-        if result.is_ok() {
-            *self.next_read.lock().await = Instant::now();
-        }
-        result
+    /// Lets the next read begin immediately, so that it shows a write of this process.
+    pub(crate) async fn expire(&self) {
+        *self.next_read.lock().await = Instant::now();
     }
 }
 

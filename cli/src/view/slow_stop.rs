@@ -21,7 +21,7 @@ pub(super) fn stopping_text(record: &LockRecord) -> Option<String> {
 }
 
 /// A stop needs attention once it takes longer than the replacement of a dead leader.
-pub(super) fn is_overdue(record: &LockRecord) -> bool {
+pub(crate) fn is_overdue(record: &LockRecord) -> bool {
     request_age(record).is_some_and(|age| age > record.lease())
 }
 
@@ -33,7 +33,7 @@ pub(super) fn problem(record: &LockRecord) -> Option<Problem> {
 }
 
 /// What an operator can do about work that does not stop.
-pub(super) fn ways_out(record: &LockRecord) -> String {
+pub(crate) fn ways_out(record: &LockRecord) -> String {
     let name = record.key().partition();
     let unlock = unlock_command(name, record.owner(), record.fencing_token());
     let cancel = if record.is_of_schedule() {

@@ -9,7 +9,6 @@ use super::read_cache::MAX_TERMS_AGE;
 use super::read_progress::ReadFailure;
 use super::read_schedule::{VACANT_PERIOD, next_read};
 use super::record::is_lock;
-use super::requests::RequestSubject;
 use super::scan::MAX_EXTRA_RECORDS;
 use super::tracked_election::{StatusSource, TrackedElection};
 use super::{SAMPLE_PERIOD, View};
@@ -64,9 +63,7 @@ impl View {
             return Some(failure.at + SHORT_DELAY);
         }
 
-        let requests = self.requests.recent(&election.name, |subject| matches!(subject, RequestSubject::Election(_)));
-        let is_operator_waiting = requests.iter().any(|request| request.ended.is_none_or(|ended| ended > read.sent));
-        if is_operator_waiting {
+        if election.operator_waits.has_any_since(read.sent) {
             return Some(next_read(&read).min(read.sent + SHORT_DELAY));
         }
         Some(next_read(&read))

@@ -199,9 +199,8 @@ async fn paused_election_has_no_problem_and_resume_is_shown() {
             assert_eq!(headline(&view.elections(), &[]), "jobs is paused");
             assert_eq!(paused.problems.len(), 0);
 
-            let change = ElectionChange::Resume;
-            let resume = ElectionRequest { change, by: "bob".to_owned(), reason: None, term: None, pause_count: paused.pause_count };
-            view.instruct("jobs", resume).unwrap();
+            locks.operator("bob").resume("jobs").await.unwrap();
+            view.refresh("jobs").await;
             wait_for(&view, "jobs", |election| election.pause.is_none()).await;
         } => {}
     }

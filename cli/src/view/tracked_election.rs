@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt};
 use super::failed_terms;
 use super::liveness::{Liveness, WATCH_POLL_PERIOD};
 use super::observed_history::ObservedHistory;
+use super::operator_waits::OperatorWaits;
 use super::read_cache::{MAX_RECORD_AGE, READ_TIMEOUT, ReadCache};
 use super::record::{is_lock, stop_reason};
 use super::terms::{CurrentLeadership, Term};
@@ -53,6 +54,7 @@ pub(super) struct TrackedElection {
     pub(super) source: StatusSource,
     /// The timing of this process. The leader's timing may differ.
     timing: Timing,
+    pub(super) operator_waits: OperatorWaits,
     history: Mutex<ObservedHistory>,
     pub(super) cache: ReadCache,
 }
@@ -60,7 +62,8 @@ pub(super) struct TrackedElection {
 impl TrackedElection {
     pub(super) fn new(name: &str, key: Option<Key>, source: StatusSource, timing: Timing) -> Self {
         let history = Mutex::new(ObservedHistory::new(timing.poll()));
-        Self { name: name.to_owned(), key, source, timing, history, cache: ReadCache::default() }
+        let operator_waits = OperatorWaits::default();
+        Self { name: name.to_owned(), key, source, timing, operator_waits, history, cache: ReadCache::default() }
     }
 
     pub(super) fn from_elector(elector: &Elector, locks: &LockClient) -> Self {

@@ -20,8 +20,9 @@ use super::page_state::{ErrorPage, PageState};
 use crate::http::election::ServedElection;
 use crate::http::process_actions::{self, ProcessAction};
 use crate::http::request::{QueryParams, unavailable};
+use crate::requests::{ElectionChange, ElectionRequest, TrackRequestError};
+use crate::view::ElectionSnapshot;
 use crate::view::record::pause_sentence;
-use crate::view::{ElectionChange, ElectionRequest, ElectionSnapshot, TrackRequestError};
 
 struct ElectionAction {
     /// Identifies the action in the parameter `do` of URLs and forms.
@@ -303,7 +304,7 @@ async fn instruct(
     }
 
     let order = ElectionRequest { change, by, reason, term: Some(term), pause_count: Some(pause_count) };
-    match pages.view.instruct(name, order) {
+    match pages.requests.instruct(&pages.view, name, order) {
         Ok(_) => Ok(()),
         Err(TrackRequestError::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
         Err(TrackRequestError::Busy) => Err(unavailable("too many requests are in progress").into()),

@@ -24,7 +24,8 @@ use super::sent_forms::SentForm;
 use crate::http::authorization::check_host;
 use crate::http::listener::Peer;
 use crate::http::request::{KeptInHistory, QueryParams};
-use crate::view::{ReadFailure, TrackRequestError, TrackedRequest};
+use crate::requests::{TrackRequestError, TrackedRequest};
+use crate::view::ReadFailure;
 
 const MAX_FORM_BYTES: usize = 4 * 1024;
 /// How long a browser may take to send the body of a form.

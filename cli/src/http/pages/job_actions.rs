@@ -13,9 +13,9 @@ use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, te
 use super::layout::{time_ago, url_encode};
 use super::page_state::{ErrorPage, PageState};
 use crate::http::request::QueryParams;
+use crate::requests::job::{JobAction, SeenJob};
+use crate::requests::{OutcomeKind, RequestOutcome, RequestSubject};
 use crate::view::job::{JobView, since};
-use crate::view::requests::job::{JobAction, SeenJob};
-use crate::view::requests::{OutcomeKind, RequestOutcome, RequestSubject};
 
 /// An action, and the texts of its confirmation form.
 struct JobActionForm {
@@ -71,7 +71,7 @@ fn requested_form(query: &QueryParams) -> Result<&'static JobActionForm, ErrorPa
 pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: JobView<'_>) -> Html {
     let is_of_job =
         |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if *name == job.status.name);
-    let mut requests = pages.view.requests.recent(election, is_of_job);
+    let mut requests = pages.requests.recent(election, is_of_job);
     requests.retain(|request| match request.subject {
         RequestSubject::Job { action, .. } if request.was_done_before(job.age) => !action.is_undone_in(job.status),
         _ => true,
@@ -167,7 +167,7 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         paused_since: paused_since.map(|nanos| SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)),
         runs: fields.get("runs").unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
     };
-    let stored = schedule.send_request(form.action, job, by, reason, &seen).await;
+    let stored = form.action.send(&schedule, job, by, reason, &seen).await;
     let mut request = match stored {
         Ok(request) => request,
         // A trigger is refused only if it is stored already. The advice to open the form again would run the job twice.
@@ -179,7 +179,6 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
 
     let subject =
         RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
-    let tracked =
-        pages.view.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
+    let tracked = pages.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
     Ok(forms::result_page(link(&election.name, job), &tracked))
 }

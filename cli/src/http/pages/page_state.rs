@@ -14,6 +14,7 @@ use super::sent_forms::SentForms;
 use crate::http::api_state::ApiState;
 use crate::http::authorization::Authorizer;
 use crate::http::request::{ApiError, QueryParams};
+use crate::requests::RequestTracker;
 use crate::view::groups::GroupReadResult;
 use crate::view::schedules::TrackedSchedule;
 use crate::view::{ElectionSnapshot, ReadFailure, View};
@@ -22,6 +23,7 @@ const NO_SUCH_GROUP: &str = "there is no such group here";
 
 pub(super) struct PageState {
     pub(super) view: Arc<View>,
+    pub(super) requests: RequestTracker,
     pub(super) authorizer: Authorizer,
     /// The state of the election API, or `None` if this server has no such API.
     pub(super) api: Option<Arc<ApiState>>,

@@ -14,9 +14,9 @@ use super::layout::url_encode;
 use super::page_state::{ErrorPage, PageState};
 use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
+use crate::requests::RequestSubject;
+use crate::requests::shards::GroupChange;
 use crate::view::groups::{self, Group, Shard};
-use crate::view::requests::RequestSubject;
-use crate::view::requests::shards::GroupChange;
 use crate::view::{Patience, read_once};
 
 /// Says what the actions do, for a server that does not offer them.
@@ -140,7 +140,7 @@ pub(super) fn request_notices(
         RequestSubject::Group { change, .. } => shard.is_none_or(|shard| change.concerns(shard)),
         _ => false,
     };
-    let mut requests = pages.view.requests.recent(name, is_wanted);
+    let mut requests = pages.requests.recent(name, is_wanted);
     requests.retain(|request| match (&request.subject, group) {
         (RequestSubject::Group { change, .. }, Some(group)) if request.was_done_before(groups::MAX_AGE) => {
             !change.is_undone_in(group)
@@ -227,7 +227,7 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         None => format!("{}, requested", form.title),
     };
     let subject = RequestSubject::Group { title, change };
-    let tracked = pages.view.requests.follow(name, subject, |wait| request.outcome(pages.view.locks.clone(), wait));
+    let tracked = pages.requests.follow(name, subject, |wait| request.outcome(pages.view.locks.clone(), wait));
     Ok(forms::result_page(link(name, shard), &tracked))
 }
 

@@ -15,7 +15,6 @@ mod election;
 pub(crate) mod job;
 mod job_pause;
 mod outcome;
-mod schedule_target;
 pub(crate) mod shards;
 mod step_down;
 mod wait;
@@ -23,7 +22,6 @@ mod wait;
 pub(crate) use background::{RequestSubject, RequestTracker, TrackRequestError, TrackedRequest};
 pub(crate) use election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
 pub(crate) use outcome::{OutcomeKind, RequestOutcome};
-pub(crate) use schedule_target::ScheduleTarget;
 pub(crate) use wait::RequestWait;
 
 /// The name under which requests are recorded by default: `USER@HOST`, or only the host if `$USER` is empty.

@@ -16,7 +16,7 @@ use super::outcome::RequestOutcome;
 use super::shards::GroupChange;
 use super::wait::RequestWait;
 use crate::output::ErrorText;
-use crate::view::ElectionSnapshot;
+use crate::view::{ElectionSnapshot, View};
 
 /// How many requests are kept. To make room, the oldest request that has ended is dropped.
 const CAPACITY: usize = 100;
@@ -160,6 +160,31 @@ impl RequestTracker {
             requests.update(id, answer, Some(Instant::now()));
         });
         Ok(request)
+    }
+
+    /// Starts a request for an election. The election need not be one that `view` tracks.
+    pub(crate) fn instruct(
+        &self,
+        view: &View,
+        name: &str,
+        request: ElectionRequest,
+    ) -> Result<TrackedRequest, TrackRequestError> {
+        let subject = RequestSubject::Election(request.clone());
+        let operator_wait = view.begin_operator_wait(name);
+        self.follow(name, subject, |wait| {
+            let outcome = request.carry_out(view.locks.clone(), view.key(name), wait);
+            outcome.inspect(|_| drop(operator_wait))
+        })
+    }
+
+    /// The running requests for an election, and the recently ended ones whose outcomes still hold. The latest comes
+    /// first.
+    pub(crate) fn recent_for_election(&self, view: &View, name: &str) -> Vec<TrackedRequest> {
+        let mut requests = self.recent(name, |subject| matches!(subject, RequestSubject::Election(_)));
+        if let Some(election) = view.election(name) {
+            requests.retain(|request| !request.is_outdated_by(&election));
+        }
+        requests
     }
 
     pub(crate) fn get(&self, id: Uuid) -> Option<TrackedRequest> {

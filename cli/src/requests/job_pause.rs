@@ -9,11 +9,11 @@ use dynamo_elector::{Error, ErrorKind};
 use tokio::time::Instant;
 
 use super::outcome::{OutcomeKind, RequestOutcome};
-use super::schedule_target::ScheduleTarget;
 use super::step_down::{LeaderReaction, StepDownTracker};
 use super::wait::RequestWait;
 use crate::output::ago;
 use crate::supervisor::AncestorLeases;
+use crate::view::ScheduleTarget;
 use crate::view::job::since;
 
 const MAY_BE_WORKING: &str = "the pause is stored, but the job may still be working";

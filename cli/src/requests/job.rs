@@ -8,8 +8,9 @@ use uuid::Uuid;
 
 use super::job_pause::wait_until_stopped;
 use super::outcome::{OutcomeKind, RequestOutcome};
-use super::schedule_target::ScheduleTarget;
 use super::wait::RequestWait;
+use crate::view::ScheduleTarget;
+use crate::view::schedules::TrackedSchedule;
 
 /// What an operator saw of a job when a page or `top` asked for a confirmation.
 #[derive(Debug, Clone)]
@@ -78,8 +79,21 @@ impl JobAction {
     }
 
     /// Like [`store`](Self::store), but at most once, and only for the pause or the runs that the operator has `seen`.
-    /// Fails with [`ErrorKind::Refused`] otherwise.
-    pub(crate) async fn store_as_seen(
+    /// Fails with [`ErrorKind::Refused`] otherwise. The next read of `schedule` shows the request.
+    pub(crate) async fn send(
+        self,
+        schedule: &TrackedSchedule,
+        job: &str,
+        by: &str,
+        reason: &str,
+        seen: &SeenJob,
+    ) -> Result<JobRequest, Error> {
+        let request = self.store_as_seen(&schedule.target, job, by, reason, seen).await?;
+        schedule.expire().await;
+        Ok(request)
+    }
+
+    async fn store_as_seen(
         self,
         schedule: &ScheduleTarget,
         job: &str,

@@ -1,14 +1,14 @@
-//! What a request for a job reads and writes.
+//! The records of one schedule, which the view reads and to which operators' requests write.
 
 use dynamo_elector::schedule::ScheduleAdmin;
 use dynamo_elector::{Error, Key, LockClient};
 
-/// The schedule that a request concerns, and its election.
+/// A schedule and its election.
 #[derive(Debug, Clone)]
 pub(crate) struct ScheduleTarget {
     pub(crate) admin: ScheduleAdmin,
-    pub(super) locks: LockClient,
-    pub(super) election: Key,
+    pub(crate) locks: LockClient,
+    pub(crate) election: Key,
 }
 
 impl ScheduleTarget {
