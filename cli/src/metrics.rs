@@ -4,11 +4,11 @@ mod per_election_recorder;
 mod recent_jobs;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use metrics_cloudwatch_embedded::{Builder, Collector};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::output;
@@ -125,7 +125,7 @@ fn flush_emf(collector: &Collector) -> Vec<String> {
     // These totals can be a static, because a process has only one collector.
     static PRINTED_TOTALS: Mutex<BTreeMap<String, f64>> = Mutex::new(BTreeMap::new());
 
-    let mut printed_totals = PRINTED_TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut printed_totals = PRINTED_TOTALS.lock();
     let mut flushed = Vec::new();
     if collector.flush(&mut flushed).is_err() {
         return Vec::new();

@@ -49,12 +49,13 @@ mod tests;
 mod tracked_election;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Error, Key, LockClient, LockRecord, Transition};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -241,7 +242,7 @@ impl View {
 
     /// Why the table can't be read. The lists may then be incomplete, and the records that are not polled are unknown.
     pub(crate) fn error(&self) -> Option<ReadFailure> {
-        let of_reads = self.failure_of_all_reads.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let of_reads = self.failure_of_all_reads.lock().clone();
         self.discovery.progress.failure().or(of_reads)
     }
 
@@ -295,7 +296,7 @@ impl View {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedElection>>> {
-        self.elections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.elections.lock()
     }
 
     fn sample_all(&self) {

@@ -1,11 +1,12 @@
 //! The [`Broker`] with its settings and shared state. It admits requests, and routes them to the task of their lease.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, ErrorKind, LockClient};
 use globset::GlobMatcher;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -79,7 +80,7 @@ pub(super) struct ClientElection {
 
 impl ClientElection {
     pub(super) fn elector(&self) -> Elector {
-        self.elector.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.elector.lock().clone()
     }
 }
 
@@ -156,7 +157,7 @@ impl Broker {
 
     /// Locks the state. Don't hold the lock across an `await`.
     pub(super) fn state(&self) -> MutexGuard<'_, BrokerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Applies `change` to the counts of leases and waiters, and updates their gauges.

@@ -10,7 +10,7 @@
 //! `/leader` report a `valid_for_ms` of 0 for them, because only the client that holds the term may act. With the
 //! default timing, a campaign gets at least 2 s, even with `wait=0`.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, EndReason, ErrorKind, Key, Leadership, Transition, WorkResult};
@@ -203,7 +203,7 @@ impl Broker {
 
         // The same settings have worked before. If they fail now, the next client merely waits for the old elector.
         let Ok(new) = (self.settings.new_elector)(request) else { return };
-        *election.elector.lock().unwrap_or_else(PoisonError::into_inner) = new;
+        *election.elector.lock() = new;
         old.shutdown().await;
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::{ArgGroup, Args};
 use dynamo_elector::LockClient;
 use dynamo_elector::shards::{Shard, Shards};
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 use super::candidate::{CandidateOptions, CandidateResources};
@@ -183,18 +184,14 @@ struct ShardCommandRunner {
 }
 
 impl ShardCommandRunner {
-    fn live_commands(&self) -> MutexGuard<'_, BTreeMap<String, LiveCommands>> {
-        self.live_commands.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs the shard's command once, and returns when all its processes have ended.
     async fn run(&self, shard: &Shard) -> anyhow::Result<()> {
         let must_stop = || self.stop.signal().is_some() || shard.end_reason().is_some() || !shard.is_valid();
 
-        let live_commands = self.live_commands().entry(shard.name().to_owned()).or_default().clone();
+        let live_commands = self.live_commands.lock().entry(shard.name().to_owned()).or_default().clone();
         live_commands.wait_for_survivors().await;
         let outcome = if must_stop() { None } else { Some(self.execute(shard, live_commands).await) };
-        self.live_commands().remove(shard.name());
+        self.live_commands.lock().remove(shard.name());
 
         if let Some(outcome) = outcome
             && !must_stop()

@@ -1,10 +1,9 @@
 //! Notes when DynamoDB has last served a request of this process. That tells a slow table from one that can't be reached.
 
-use std::sync::{Mutex, PoisonError};
-
 use aws_smithy_runtime_api::box_error::BoxError;
 use dynamo_elector::aws_sdk_dynamodb::config::interceptors::AfterDeserializationInterceptorContextRef;
 use dynamo_elector::aws_sdk_dynamodb::config::{ConfigBag, Intercept, RuntimeComponents};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 static LAST_RESPONSE: Mutex<Option<Instant>> = Mutex::new(None);
@@ -25,7 +24,7 @@ impl Intercept for ResponseRecorder {
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
         if context.output_or_error().is_ok() {
-            *LAST_RESPONSE.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *LAST_RESPONSE.lock() = Some(Instant::now());
         }
         Ok(())
     }
@@ -33,5 +32,5 @@ impl Intercept for ResponseRecorder {
 
 /// `None` before the first successful response, and for an embedded table.
 pub(crate) fn time() -> Option<Instant> {
-    *LAST_RESPONSE.lock().unwrap_or_else(PoisonError::into_inner)
+    *LAST_RESPONSE.lock()
 }

@@ -2,11 +2,12 @@
 //!
 //! The library loads credentials again when DynamoDB refuses them, and before they expire. Each load reads the files.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context;
 use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::{self, ProvideCredentials, future};
+use parking_lot::Mutex;
 
 use super::credentials::CredentialsSource;
 use super::profile::AwsProfile;
@@ -29,16 +30,12 @@ impl ReloadingCredentials {
         Self { config, latest: Mutex::new(Arc::new(ProfileSnapshot { profile, source })) }
     }
 
-    fn latest(&self) -> MutexGuard<'_, Arc<ProfileSnapshot>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn load(&self) -> provider::Result {
-        let known = Arc::clone(&self.latest());
+        let known = Arc::clone(&self.latest.lock());
         match self.read_change(&known.profile).await {
             Ok(Some(changed)) => {
                 let credentials = changed.source.provide_credentials().await?;
-                *self.latest() = Arc::new(changed);
+                *self.latest.lock() = Arc::new(changed);
                 return Ok(credentials);
             }
             // Keep the existing source, because it may have cached a session.

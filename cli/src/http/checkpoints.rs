@@ -5,7 +5,7 @@
 //! checkpoint through this server.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dynamo_elector::shards::{Checkpoint, MAX_CHECKPOINT_BYTES, Shard};
 use dynamo_elector::{Error, ErrorKind};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::request::{ApiError, unavailable};
@@ -56,13 +57,13 @@ impl CheckpointApi {
     pub(crate) fn grant(&self, shard: &Shard) -> CheckpointUrlGuard<'_> {
         let secret = Uuid::new_v4().simple().to_string();
         let checkpoint = CachedCheckpoint { shard: shard.clone(), cache: None.into() };
-        self.lock().insert(secret.clone(), Arc::new(checkpoint));
+        self.by_secret.lock().insert(secret.clone(), Arc::new(checkpoint));
         CheckpointUrlGuard { checkpoints: self, secret }
     }
 
     /// Saves `new_value`, if given, in the checkpoint that `secret` identifies. Returns the checkpoint's current value.
     async fn load_or_save(&self, secret: &str, new_value: Option<Bytes>) -> Result<Option<Vec<u8>>, ApiError> {
-        let checkpoint = match self.lock().get(secret) {
+        let checkpoint = match self.by_secret.lock().get(secret) {
             Some(checkpoint) if checkpoint.shard.is_valid() => Arc::clone(checkpoint),
             _ => return Err(URL_REVOKED),
         };
@@ -74,10 +75,6 @@ impl CheckpointApi {
                 _ => unavailable("the checkpoint can't be read or written: the log of dynamo-elector says why"),
             }
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<CachedCheckpoint>>> {
-        self.by_secret.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -106,7 +103,7 @@ impl CheckpointUrlGuard<'_> {
 
 impl Drop for CheckpointUrlGuard<'_> {
     fn drop(&mut self) {
-        self.checkpoints.lock().remove(&self.secret);
+        self.checkpoints.by_secret.lock().remove(&self.secret);
     }
 }
 

@@ -1,12 +1,13 @@
 //! An election that the server reports on: its status document, its health, and the pauses of this process.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, EndReason, Health, Instruction, LeaderInfo, LockClient, Role, StoreError};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -103,7 +104,7 @@ impl ServedElection {
     /// Adds or removes one cause of a pause. If this process leads when a pause begins, it steps down in the
     /// background.
     pub(crate) fn set_paused(&self, cause: PauseCause, is_paused: bool) {
-        let mut causes = self.pause_causes();
+        let mut causes = self.pause_causes.lock();
         if is_paused {
             let is_new = causes.insert(cause);
             if is_new && cause == PauseCause::Operator {
@@ -126,15 +127,11 @@ impl ServedElection {
         format!("{} {}", self.take_outs.load(Ordering::Relaxed), self.owner)
     }
 
-    fn pause_causes(&self) -> MutexGuard<'_, BTreeSet<PauseCause>> {
-        self.pause_causes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The elector's health, except that the process is not ready while `--check` fails. That stops a rollout from
     /// replacing more processes with a version that can't lead.
     pub(super) fn health(&self) -> Health {
         let mut health = self.elector.health();
-        if self.pause_causes().contains(&PauseCause::Unhealthy) {
+        if self.pause_causes.lock().contains(&PauseCause::Unhealthy) {
             health.is_ready = false;
             health.problems.push("--check does not pass".to_owned());
         }
@@ -148,7 +145,7 @@ impl ServedElection {
         if let Some(pause) = &self.elector.status().latest().election_pause {
             health.problems.push(format!("the election is paused by {}{}", author(pause), reason(pause)));
         }
-        if self.pause_causes().contains(&PauseCause::Operator) {
+        if self.pause_causes.lock().contains(&PauseCause::Operator) {
             health.problems.push("an operator has taken this process out of the election".to_owned());
         }
         health

@@ -8,9 +8,9 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dynamo_elector::Transition;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How many transitions the log keeps.
@@ -90,12 +90,8 @@ impl TransitionLog {
         Self { process_id, buffer: Mutex::new(buffer), is_finished: watch::Sender::new(false) }
     }
 
-    fn buffer(&self) -> MutexGuard<'_, TransitionBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn append(&self, election_index: usize, transition: Transition) {
-        let mut buffer = self.buffer();
+        let mut buffer = self.buffer.lock();
         let previous_epoch = buffer.latest.0[election_index];
         let epoch = match &transition {
             Transition::Missed(missed) => previous_epoch + missed,
@@ -117,12 +113,12 @@ impl TransitionLog {
     }
 
     pub(super) fn latest_sequence(&self, filter: ElectionFilter) -> u64 {
-        self.buffer().latest.sequence(filter)
+        self.buffer.lock().latest.sequence(filter)
     }
 
     /// Returns the next transitions after the sequence number `sequence`, oldest first.
     pub(super) fn read_after(&self, filter: ElectionFilter, sequence: u64) -> TransitionBatch {
-        let buffer = self.buffer();
+        let buffer = self.buffer.lock();
         // Most subscribers are near the end of the log. Without a filter, a binary search skips the older entries.
         let start = match filter {
             None => buffer.transitions.partition_point(|logged| logged.epoch_sum <= sequence),

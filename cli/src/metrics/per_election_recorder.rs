@@ -4,11 +4,12 @@
 //! dropped, and a scrape merges the output of all inner recorders.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use metrics_exporter_prometheus::formatting::write_help_line;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::recent_jobs::{JOB_LABEL, is_forgotten};
 
@@ -89,7 +90,7 @@ impl PerElectionRecorder {
     }
 
     fn recorders(&self) -> MutexGuard<'_, RecorderRegistry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Drops the recorders of unwanted elections and of forgotten jobs, and returns handles to the remaining recorders.

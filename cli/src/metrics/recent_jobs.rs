@@ -2,7 +2,8 @@
 //! jobs would otherwise accumulate without limit.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 pub(super) const JOB_LABEL: &str = "job_name";
 /// The value of [`JOB_LABEL`] in the series that concern the whole schedule.
@@ -21,7 +22,7 @@ struct RecentJobs {
 }
 
 pub(crate) fn set_current_jobs(current: BTreeSet<String>) {
-    let mut recent = RECENT_JOBS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = RECENT_JOBS.lock();
     let before = recent.take().unwrap_or_default();
 
     let earlier_jobs = before.current.into_iter().chain(before.removed);
@@ -31,7 +32,7 @@ pub(crate) fn set_current_jobs(current: BTreeSet<String>) {
 
 /// Whether the series of `job` should be removed.
 pub(super) fn is_forgotten(job: &str) -> bool {
-    let recent = RECENT_JOBS.lock().unwrap_or_else(PoisonError::into_inner);
+    let recent = RECENT_JOBS.lock();
     let Some(RecentJobs { current, removed }) = &*recent else { return false };
     job != ALL_JOBS && !current.contains(job) && !removed.iter().any(|name| name == job)
 }

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -78,13 +78,9 @@ impl LogQueue {
     }
 }
 
-fn lock_queue() -> MutexGuard<'static, Option<LogQueue>> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Queues a line, which must end with a newline. Returns `false` if this process has no log.
 pub(super) fn queue_line(level: Level, line: Vec<u8>) -> bool {
-    let mut queue = lock_queue();
+    let mut queue = QUEUE.lock();
     let Some(queue) = &mut *queue else { return false };
     queue.push(level, line);
     LINE_QUEUED.notify_one();
@@ -99,7 +95,7 @@ pub(super) fn queue_or_print(level: Level, line: String) {
 }
 
 fn write_queued_lines() {
-    let mut locked = lock_queue();
+    let mut locked = QUEUE.lock();
     while let Some(queue) = &mut *locked {
         let line = queue.pop();
         queue.is_writing = line.is_some();
@@ -108,9 +104,9 @@ fn write_queued_lines() {
             Some(line) => {
                 drop(locked);
                 write_to_stderr(&line);
-                locked = lock_queue();
+                locked = QUEUE.lock();
             }
-            None => locked = LINE_QUEUED.wait(locked).unwrap_or_else(PoisonError::into_inner),
+            None => LINE_QUEUED.wait(&mut locked),
         }
     }
 }
@@ -118,7 +114,7 @@ fn write_queued_lines() {
 /// Waits until all queued lines are written. Gives up if the reader has taken nothing for `patience`, or is too slow.
 pub(crate) fn finish_log(patience: Duration) {
     let start = Instant::now();
-    while lock_queue().as_ref().is_some_and(|queue| !queue.is_written()) {
+    while QUEUE.lock().as_ref().is_some_and(|queue| !queue.is_written()) {
         let stalled_for = Stream::Stderr.stalled_for().min(start.elapsed());
         if stalled_for >= patience || start.elapsed() >= MAX_FINISH_TIME {
             return;
@@ -136,7 +132,7 @@ pub(crate) struct LogWriter {
 impl LogWriter {
     /// Starts the log's thread. Call this only once, and [`finish_log`] before the process exits.
     pub(crate) fn start() -> std::io::Result<Self> {
-        let mut queue = lock_queue();
+        let mut queue = QUEUE.lock();
         std::thread::Builder::new().name("log".to_owned()).spawn(write_queued_lines)?;
         *queue = Some(LogQueue::default());
         Ok(Self { level: Level::INFO })

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use rustix::io::{Errno, ioctl_fionread, write};
@@ -41,7 +41,7 @@ impl Stream {
     /// Writes all bytes, and blocks while the stream is full. It also does so if the stream is non-blocking, as it is
     /// under a parent such as Node.js. That flag is shared with other processes, so it must not be changed.
     pub(super) fn write_all(self, mut bytes: &[u8]) -> io::Result<()> {
-        let _turn = self.state().turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.state().turn.lock();
         let file_type = FileType::from_raw_mode(fstat(self.file())?.st_mode);
 
         while !bytes.is_empty() {
@@ -101,7 +101,7 @@ impl Stream {
     }
 
     fn pending(self) -> MutexGuard<'static, Option<PendingWrite>> {
-        self.state().pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state().pending.lock()
     }
 
     fn state(self) -> &'static StreamState {

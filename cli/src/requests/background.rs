@@ -1,11 +1,12 @@
 //! Runs operators' requests in the background for a server or `top`, and keeps their progress and outcomes.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::ErrorKind;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -145,7 +146,7 @@ impl RequestTracker {
             if let Some(error) = result.as_ref().err().map(ErrorText::from)
                 && error.kind == ErrorKind::InvalidInput.as_str()
             {
-                self.lock().retain(|request| request.id != id);
+                self.known.lock().retain(|request| request.id != id);
                 return Err(TrackRequestError::Invalid(error));
             }
             work = std::future::ready(result).boxed();
@@ -188,7 +189,7 @@ impl RequestTracker {
     }
 
     pub(crate) fn get(&self, id: Uuid) -> Option<TrackedRequest> {
-        self.lock().iter().find(|request| request.id == id).cloned()
+        self.known.lock().iter().find(|request| request.id == id).cloned()
     }
 
     /// The running and recently ended requests for an election or a group, latest first.
@@ -197,11 +198,11 @@ impl RequestTracker {
             let is_recent = request.ended.is_none_or(|ended| ended.elapsed() < SHOW_OUTCOME_FOR);
             is_recent && request.name == name && is_wanted(&request.subject)
         };
-        self.lock().iter().rev().filter(is_shown).cloned().collect()
+        self.known.lock().iter().rev().filter(is_shown).cloned().collect()
     }
 
     fn add(&self, request: TrackedRequest) -> Result<(), TrackRequestError> {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.len() >= CAPACITY {
             let ended = known.iter().position(|request| request.ended.is_some()).ok_or(TrackRequestError::Busy)?;
             known.remove(ended);
@@ -212,15 +213,11 @@ impl RequestTracker {
     }
 
     fn update(&self, id: Uuid, answer: OutcomeWithRecord, ended: Option<Instant>) {
-        if let Some(request) = self.lock().iter_mut().find(|request| request.id == id) {
+        if let Some(request) = self.known.lock().iter_mut().find(|request| request.id == id) {
             request.answer = answer;
             request.ended = ended;
         }
         self.changed.send_modify(|count| *count += 1);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<TrackedRequest>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -245,6 +242,6 @@ mod tests {
         assert!(requests.get(ids[0]).is_some(), "a running request is kept");
         assert!(requests.get(ids[3]).is_none(), "the oldest ended request is dropped");
         assert!(requests.get(ids[7]).is_some(), "a later ended request is kept");
-        assert_eq!(requests.lock().len(), CAPACITY);
+        assert_eq!(requests.known.lock().len(), CAPACITY);
     }
 }

@@ -5,10 +5,11 @@
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, maybe_done};
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
@@ -42,11 +43,11 @@ pub(crate) enum OutputLabel {
 
 /// Keeps the last lines of a command's stdout and stderr, up to 4,096 bytes, as the input of a hook.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OutputTail(Arc<std::sync::Mutex<Vec<u8>>>);
+pub(crate) struct OutputTail(Arc<Mutex<Vec<u8>>>);
 
 impl OutputTail {
     fn add(&self, parts: &[&[u8]]) {
-        let mut text = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut text = self.0.lock();
         for part in parts {
             text.extend_from_slice(&part[part.len().saturating_sub(PIPE_BUF)..]);
         }
@@ -59,7 +60,7 @@ impl OutputTail {
 
     /// Returns the last lines as valid UTF-8. The start of the first line may be cut off.
     pub(crate) fn lines(&self) -> String {
-        let text = String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned();
+        let text = String::from_utf8_lossy(&self.0.lock()).into_owned();
         let tail_len: usize = text.split_inclusive('\n').rev().take(TAIL_LINES).map(str::len).sum();
         let earliest_start = text.len() - tail_len.min(PIPE_BUF);
         let start = (earliest_start..text.len()).find(|at| text.is_char_boundary(*at));

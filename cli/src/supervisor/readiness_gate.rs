@@ -3,10 +3,10 @@
 //!
 //! If the trial fails, the process exits, and the platform restarts it with the platform's own backoff.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Elector, LockClient, Role};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -50,10 +50,6 @@ impl ReadinessGate {
         self.not_ready_reason.borrow().is_none()
     }
 
-    fn handoff_timer(&self) -> MutexGuard<'_, HandoffTimer> {
-        self.handoff_timer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Awaits one `run` of the command, and marks this process as ready if the command passes the trial meanwhile.
     pub(crate) async fn watch<T>(&self, command: &Supervisor, run: impl Future<Output = T> + Send) -> T {
         let trial = async {
@@ -87,7 +83,7 @@ impl ReadinessGate {
         if self.is_passed() {
             return None;
         }
-        let has_failed = self.handoff_timer().term_ended(end);
+        let has_failed = self.handoff_timer.lock().term_ended(end);
         if has_failed { Some(format!("the trial has failed: {}", end.cause())) } else { None }
     }
 
@@ -105,7 +101,7 @@ impl ReadinessGate {
                 && let Some(leader) = &status.leader
             {
                 let age = Duration::from_millis(leader.acquired_at.as_deref().and_then(ms_since).unwrap_or(0));
-                if self.handoff_timer().should_ask(leader.fencing_token, age, start.elapsed()) {
+                if self.handoff_timer.lock().should_ask(leader.fencing_token, age, start.elapsed()) {
                     request_handoff(elector, locks, leader.fencing_token).await;
                 }
             }

@@ -3,12 +3,13 @@
 //! This program may be PID 1 of a container. The kernel drops each signal that PID 1 neither handles nor blocks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use nix::libc::{self, SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGTSTP, SIGURG, SIGUSR1, SIGUSR2};
 use nix::sys::signal::{SIGTTOU, SigSet, SigmaskHow};
+use parking_lot::Mutex;
 use rustix::process::{Signal, kill_current_process_group};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
@@ -290,7 +291,7 @@ impl StopSignals {
         if !self.has_pending.swap(false, Ordering::SeqCst) {
             return;
         }
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         for info in pending.pending() {
             self.receive(info.si_signo, sender_of(&info));
         }

@@ -4,9 +4,9 @@
 //! often while somebody looks at it. On any table, a name that somebody has asked for is read directly.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -63,7 +63,7 @@ impl Discovery {
 
     /// Notes that somebody waits for an election, a schedule or a group with this name.
     pub(crate) fn look_for(&self, name: &str) {
-        let mut names = self.missing_names();
+        let mut names = self.missing_names.lock();
         // The internal records have `#` in their names, and only a scan can tell them from a user's locks.
         if names.len() < MAX_EXTRA_RECORDS && !name.contains('#') {
             names.insert(name.to_owned());
@@ -71,7 +71,7 @@ impl Discovery {
     }
 
     pub(super) fn take_missing_names(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.missing_names())
+        std::mem::take(&mut self.missing_names.lock())
     }
 
     /// Plans the scan after the one that `scanner` has just ended. `period` is the value of `--scan-every`.
@@ -124,9 +124,5 @@ impl Discovery {
 
     fn cost(&self) -> Option<(f64, Duration)> {
         self.plan.borrow().and_then(|plan| plan.cost)
-    }
-
-    fn missing_names(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.missing_names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,13 +4,14 @@ mod group;
 pub(crate) mod records;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::shards::ShardAdmin;
 use dynamo_elector::{Error, Key, LockClient};
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -101,13 +102,13 @@ impl TrackedGroups {
     /// Tracks exactly these groups. A group that is already tracked keeps its cached state.
     pub(crate) fn set(&self, locks: &LockClient, groups: impl IntoIterator<Item = (String, Key)>) {
         let groups: BTreeMap<_, _> = groups.into_iter().collect();
-        self.lock().retain(|name, _| groups.contains_key(name));
+        self.groups.lock().retain(|name, _| groups.contains_key(name));
         self.add(locks, groups);
     }
 
     /// Tracks these groups too.
     pub(super) fn add(&self, locks: &LockClient, groups: impl IntoIterator<Item = (String, Key)>) {
-        let mut tracked = self.lock();
+        let mut tracked = self.groups.lock();
         for (name, key) in groups {
             let Ok(admin) = ShardAdmin::new(locks, key.clone()) else { continue };
             tracked.entry(name.clone()).or_insert_with(|| {
@@ -126,33 +127,33 @@ impl TrackedGroups {
 
     /// The cached state of each group that has been read, sorted by name.
     pub(crate) fn latest(&self) -> Vec<(String, GroupReadResult)> {
-        self.lock().values().filter_map(|group| Some((group.name.clone(), group.latest_result()?))).collect()
+        self.groups.lock().values().filter_map(|group| Some((group.name.clone(), group.latest_result()?))).collect()
     }
 
     /// Whether the cached state of the group `name` shows a shard with an owner.
     pub(super) fn has_owners(&self, name: &str) -> bool {
-        let latest = self.lock().get(name).and_then(|group| group.latest_result());
+        let latest = self.groups.lock().get(name).and_then(|group| group.latest_result());
         latest.is_some_and(|result| result.is_ok_and(|group| group.has_owners()))
     }
 
     pub(super) fn has_failing_read(&self) -> bool {
-        self.lock().values().any(|group| group.progress.failure().is_some())
+        self.groups.lock().values().any(|group| group.progress.failure().is_some())
     }
 
     pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {
-        self.lock().get(name).map(|group| group.admin.clone())
+        self.groups.lock().get(name).map(|group| group.admin.clone())
     }
 
     /// Returns the state of a group, and reads the table first if the cache is old. `None` if there is no such group.
     pub(crate) async fn read(&self, name: &str) -> Option<GroupReadResult> {
-        let group = self.lock().get(name).cloned()?;
+        let group = self.groups.lock().get(name).cloned()?;
         self.refresh(&group, &mut *group.slot_reads.lock().await).await;
         group.latest.borrow().clone().map(|(_, result)| result)
     }
 
     /// Like [`read`](Self::read), but does not wait for a read that is overdue.
     pub(crate) async fn read_for_page(&self, name: &str) -> Option<GroupReadResult> {
-        let group = self.lock().get(name).cloned()?;
+        let group = self.groups.lock().get(name).cloned()?;
         // The read has its own task, so that it goes on when the page stops waiting.
         let (this, read) = (self.clone(), Arc::clone(&group));
         let task = tokio::spawn(async move { this.refresh_unless_busy(&read).await });
@@ -168,14 +169,14 @@ impl TrackedGroups {
 
     /// Like [`read_for_page`](Self::read_for_page), for each group that has no recent read.
     pub(crate) async fn wait_for_unread(&self) {
-        let unread: Vec<_> = self.lock().values().filter(|group| !group.has_recent_read()).cloned().collect();
+        let unread: Vec<_> = self.groups.lock().values().filter(|group| !group.has_recent_read()).cloned().collect();
         futures::future::join_all(unread.iter().map(|group| self.read_for_page(&group.name))).await;
     }
 
     /// Starts a task that reads each group whose cached state is old. Dropping the handle does not cancel the task.
     pub(crate) fn refresh_due(&self) -> tokio::task::JoinHandle<()> {
         let this = self.clone();
-        let groups: Vec<_> = self.lock().values().cloned().collect();
+        let groups: Vec<_> = self.groups.lock().values().cloned().collect();
         tokio::spawn(async move {
             futures::future::join_all(groups.iter().map(|group| this.refresh_unless_busy(group))).await;
         })
@@ -202,10 +203,6 @@ impl TrackedGroups {
         if before.is_none_or(|(at, before)| before != result || at.elapsed() > STALE_AFTER) {
             self.changed.send_modify(|count| *count += 1);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedGroup>>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

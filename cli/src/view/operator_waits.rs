@@ -1,7 +1,8 @@
 //! Counts the operators who wait for a change of one election, whose record is read more often meanwhile.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
@@ -19,19 +20,19 @@ pub(crate) struct OperatorWait(Arc<Mutex<State>>);
 
 impl OperatorWaits {
     pub(super) fn begin(&self) -> OperatorWait {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).open += 1;
+        self.0.lock().open += 1;
         OperatorWait(Arc::clone(&self.0))
     }
 
     pub(super) fn has_any_since(&self, time: Instant) -> bool {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         state.open > 0 || state.last_ended.is_some_and(|ended| ended > time)
     }
 }
 
 impl Drop for OperatorWait {
     fn drop(&mut self) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.open -= 1;
         state.last_ended = Some(Instant::now());
     }

@@ -2,10 +2,11 @@
 //!
 //! They supply facts that a status lacks, such as operators' requests and the terms from before this process started.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Error, Instruction, Key, LockClient, LockRecord, PastTerm};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 use super::liveness::RecordRead;
@@ -151,7 +152,7 @@ impl<T: Clone + PartialEq> CachedRead<T> {
     }
 
     fn entry(&self) -> MutexGuard<'_, CacheEntry<T>> {
-        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entry.lock()
     }
 
     /// Runs `read`, unless the value or the last attempt is younger than `max_age`. Returns whether the value changed.

@@ -2,10 +2,10 @@
 //! has failed or is overdue. Records, jobs, shard groups and scans all use this one decision.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dynamo_elector::{Error, ErrorKind};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connect::last_response;
@@ -151,7 +151,7 @@ impl ReadProgress {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

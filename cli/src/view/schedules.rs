@@ -1,11 +1,12 @@
 //! Reads and caches the scheduled jobs of elections. The jobs are read only while a page or `top` displays them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::schedule::JobStatus;
 use dynamo_elector::{ErrorKind, Key, LockClient};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -66,13 +67,13 @@ impl TrackedSchedules {
     /// Tracks the schedules of exactly these elections. A schedule that is already tracked keeps its cached jobs.
     pub(crate) fn set(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
         let elections: BTreeMap<_, _> = elections.into_iter().collect();
-        self.lock().retain(|name, _| elections.contains_key(name));
+        self.by_election.lock().retain(|name, _| elections.contains_key(name));
         self.add(locks, elections);
     }
 
     /// Tracks the schedules of these elections too.
     pub(super) fn add(&self, locks: &LockClient, elections: impl IntoIterator<Item = (String, Key)>) {
-        let mut tracked = self.lock();
+        let mut tracked = self.by_election.lock();
         for (name, key) in elections {
             if let Ok(target) = ScheduleTarget::new(locks, key) {
                 tracked.entry(name).or_insert_with(|| Arc::new(TrackedSchedule::new(target, self.changed.clone())));
@@ -81,12 +82,12 @@ impl TrackedSchedules {
     }
 
     pub(crate) fn get(&self, election: &str) -> Option<Arc<TrackedSchedule>> {
-        self.lock().get(election).cloned()
+        self.by_election.lock().get(election).cloned()
     }
 
     /// Starts a background read of each schedule whose summary is too old for the list of all elections.
     pub(crate) fn refresh_due(&self) {
-        for schedule in self.lock().values() {
+        for schedule in self.by_election.lock().values() {
             let latest = schedule.latest();
             if latest.error.is_some() || latest.read_at.is_none_or(|at| at.elapsed() > MAX_SUMMARY_AGE) {
                 schedule.start_read_if_due();
@@ -96,22 +97,19 @@ impl TrackedSchedules {
 
     /// Like [`TrackedSchedule::fresh_jobs`], for each schedule that has no recent read.
     pub(crate) async fn wait_for_unread(&self) {
-        let unread: Vec<_> = self.lock().values().filter(|schedule| !schedule.latest().is_read()).cloned().collect();
+        let unread: Vec<_> =
+            self.by_election.lock().values().filter(|schedule| !schedule.latest().is_read()).cloned().collect();
         futures::future::join_all(unread.iter().map(TrackedSchedule::fresh_jobs)).await;
     }
 
     pub(super) fn has_failing_read(&self) -> bool {
-        self.lock().values().any(|schedule| schedule.progress.failure().is_some())
+        self.by_election.lock().values().any(|schedule| schedule.progress.failure().is_some())
     }
 
     /// The summary of an election's jobs. `None` unless a job needs an operator's attention.
     pub(super) fn trouble(&self, election: &ElectionSnapshot) -> Option<String> {
         let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
         if is_trouble { Some(summary) } else { None }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TrackedSchedule>>> {
-        self.by_election.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The reads that keep `ui` and `top` up to date between scans of the table.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
@@ -25,7 +25,7 @@ impl View {
     pub(super) fn start_due_reads(self: &Arc<Self>) {
         let next_call = Instant::now() + SAMPLE_PERIOD;
         let polled = self.elections_to_poll();
-        *self.failure_of_all_reads.lock().unwrap_or_else(PoisonError::into_inner) = common_failure(&polled);
+        *self.failure_of_all_reads.lock() = common_failure(&polled);
 
         for election in polled {
             let Some(due) = self.next_record_read(&election).filter(|due| *due <= next_call) else { continue };

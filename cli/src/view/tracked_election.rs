@@ -1,11 +1,12 @@
 //! One election or lock that the view tracks: its status, its cached reads and its observed history.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynamo_elector::{Elector, Key, LockClient, Observer, Role, Status, StatusWatch, Timing, Transition};
 use futures::stream::{BoxStream, select};
 use futures::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::failed_terms;
 use super::liveness::{Liveness, WATCH_POLL_PERIOD};
@@ -233,7 +234,7 @@ impl TrackedElection {
     }
 
     pub(super) fn history(&self) -> MutexGuard<'_, ObservedHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }
 

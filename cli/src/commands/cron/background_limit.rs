@@ -1,8 +1,7 @@
 //! Limits how many runs may have background processes, so that a job that starts a daemon in every run does not
 //! exhaust the machine.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::failures::most_frequent;
@@ -30,7 +29,7 @@ impl BackgroundRunLimiter {
     /// If that exceeds a limit, this kills the oldest run of the job that has the most runs. Newer runs are spared
     /// because they are more likely to end by themselves.
     pub(super) fn add(&self, job: &str, kill: CancellationToken) {
-        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.runs.lock();
         runs.retain(|run| !run.kill.is_cancelled());
         runs.push(BackgroundRun { job: job.to_owned(), kill });
 

@@ -2,11 +2,12 @@
 //!
 //! A *spare* is a guard process and a child that waits to execute the job's command.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use dynamo_elector::schedule::Job;
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::supervisor::{PrespawnPlanner, PrespawnStep, SpareProcesses, Supervisor, room_for_spares};
@@ -33,7 +34,7 @@ impl SpareSlot {
     }
 
     fn spare(&self) -> MutexGuard<'_, Option<SpareProcesses>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spare.lock()
     }
 
     /// A job that is still running gets no spare, because its next run will probably not start on time.

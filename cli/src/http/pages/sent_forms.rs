@@ -4,8 +4,9 @@
 //! request is stored with the form's id, and other requests name the term or the pause that the form has shown.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// How many forms are remembered. Only forms with the right API token count.
@@ -26,7 +27,7 @@ pub(super) struct SentForms(Mutex<VecDeque<(Uuid, FormSlot)>>);
 
 impl SentForms {
     pub(super) fn slot(&self, id: Uuid) -> FormSlot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         if let Some((_, slot)) = slots.iter().rfind(|(known, _)| *known == id) {
             return Arc::clone(slot);
         }

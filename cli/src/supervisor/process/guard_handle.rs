@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -21,7 +21,7 @@ static GUARD_PIDS: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
 
 /// The ids of all guards that belong to a handle. Code that kills or reaps other children must spare these.
 pub(super) fn guard_pids() -> MutexGuard<'static, BTreeSet<i32>> {
-    GUARD_PIDS.lock().unwrap_or_else(PoisonError::into_inner)
+    GUARD_PIDS.lock()
 }
 
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl GuardHandle {
 
     /// Locks the state, and reaps the guard if it has ended.
     fn state(&self) -> MutexGuard<'_, ChildState> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let ChildState::Unreaped(child) = &mut *state else { return state };
 
         // Lock the set before reaping. Otherwise a new guard could reuse the id, and be removed from the set below.

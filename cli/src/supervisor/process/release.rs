@@ -12,13 +12,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::process::{ExitCode, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use dynamo_elector::ReleaseOutcome;
 use nix::sys::signal::{SIGHUP, SIGINT, SIGTERM, SIGTTOU, SigSet};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Resource, getpid, getppid, getrlimit};
@@ -92,7 +93,7 @@ impl ReleaseOnCrash {
 
     /// Marks a new process tree as alive. Call it before the tree's guard starts.
     pub(super) fn register(&self) -> std::io::Result<TreeRegistration> {
-        let mut used = self.0.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.0.used.lock();
         let trees = read_tree_states(&self.0.trees)?;
 
         // A byte that is still `ALIVE` is never reused, even without a registration: its tree may have survived.
@@ -165,7 +166,7 @@ impl Drop for TreeRegistration {
         if !*self.is_started.get_mut() {
             self.mark_dead();
         }
-        self.shared.used.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.index);
+        self.shared.used.lock().remove(&self.index);
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::send_signal::SignalError;
 use crate::exit;
@@ -18,13 +19,9 @@ const MAX_LISTED_PROCESSES: usize = 10;
 /// The message of each [`UnkillableAlarm`] that is currently raised, by the alarm's id.
 static PROBLEMS: Mutex<BTreeMap<u64, String>> = Mutex::new(BTreeMap::new());
 
-fn problems() -> MutexGuard<'static, BTreeMap<u64, String>> {
-    PROBLEMS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Describes the processes that have survived SIGKILL. `None` if there are none at the moment.
 pub(crate) fn unkillable_processes() -> Option<String> {
-    problems().values().next().cloned()
+    PROBLEMS.lock().values().next().cloned()
 }
 
 /// Watches the attempts to kill one process tree, and is raised if processes survive. Dropping the alarm clears it.
@@ -66,7 +63,7 @@ impl UnkillableAlarm {
             std::process::exit(exit::FAILED.into());
         }
 
-        let is_new = problems().insert(self.id, problem.clone()).is_none();
+        let is_new = PROBLEMS.lock().insert(self.id, problem.clone()).is_none();
         if is_new {
             report_in_background(format!("waiting for {problem}"));
         }
@@ -75,6 +72,6 @@ impl UnkillableAlarm {
 
 impl Drop for UnkillableAlarm {
     fn drop(&mut self) {
-        problems().remove(&self.id);
+        PROBLEMS.lock().remove(&self.id);
     }
 }
