@@ -15,7 +15,7 @@ updates:
       - dependency-name: rust # follows .ci/toolchain
       - dependency-name: python # follows .python-version
   - package-ecosystem: github-actions
-    directory: /
+    directories: ["/", "/.github/actions/*"] # "/" covers only the workflows
     schedule: { interval: weekly }
     groups:
       actions: { patterns: ["*"] }
