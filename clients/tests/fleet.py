@@ -18,6 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = Path(os.environ["PROGRAM"]).resolve()
+SERVE = "dynamo-elector serve --for-clients '*' --listen unix:elector.sock"
 # A shell lets its background jobs ignore Ctrl-C, and their children would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -114,7 +115,7 @@ class Fleet:
             self.processes.append(subprocess.Popen(words, stdout=out, stderr=log, **options))
         return self.processes[-1]
 
-    def sidecar(self, replica, line="dynamo-elector serve --for-clients '*' --listen unix:elector.sock"):
+    def sidecar(self, replica, line=SERVE):
         process = self.start(replica, "sh", "-c", f"exec {line}")
         wait_for("the sidecar", lambda: is_listening(self.replica(replica) / "elector.sock"))
         return process

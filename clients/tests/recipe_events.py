@@ -29,6 +29,8 @@ from recipes import new_fleet
 
 #: Longer than the 10 s for which `stop` waits by default, and than any promise of the default lease.
 LONG_STEP = 13
+#: Longer than the 25 s for which a handoff extends the promise, plus the default ttl.
+STEP_BEYOND_HANDOFF = 39
 #: What the manual adds to the longest step for a grace period, and the grace period that it names for the web recipes.
 TIME_TO_EXIT = 5
 WEB_GRACE_PERIOD = 30
@@ -519,7 +521,7 @@ def loop_resumes_after_outage_and_lost_lease(replica):
     replica.wait_for_step(after_token=token)
 
 
-def handoff_waits_for_a_long_step(replica):
+def assert_handoff_waits_for_step(replica, seconds):
     states_at_effects = []
 
     def accept():
@@ -527,7 +529,7 @@ def handoff_waits_for_a_long_step(replica):
         return 200, b""
 
     replica.aws.answer = accept
-    replica.start(2 * LONG_STEP)
+    replica.start(seconds)
     token = replica.wait_for_step()
 
     replica.fleet.run("hand-off", "billing", "--wait", "0")
@@ -535,6 +537,14 @@ def handoff_waits_for_a_long_step(replica):
 
     assert (status["state"], status["fencing_token"]) == ("held", token), status
     replica.wait_for_step(after_token=token)
+
+
+def handoff_waits_for_a_long_step(replica):
+    assert_handoff_waits_for_step(replica, STEP_BEYOND_HANDOFF)
+
+
+def handoff_cancels_no_step_that_a_deploy_lets_finish(replica):
+    assert_handoff_waits_for_step(replica, LONG_STEP)
 
 
 def blocking_step_keeps_the_term(replica):
@@ -698,6 +708,7 @@ CASES = [
     (loop_resumes_after_outage_and_lost_lease, LOOPS),
     (busy_lock_gives_409_and_lost_lock_a_logged_503, WEB_HANDLERS),
     (handoff_waits_for_a_long_step, [PLAIN, GUNICORN[2], DJANGO, APSCHEDULER, EXPRESS_5, NODE_CRON]),
+    (handoff_cancels_no_step_that_a_deploy_lets_finish, [FASTAPI]),
     (deploy_gives_up_on_a_hung_step, [HUNG_FASTAPI, *GUNICORN]),
     (worker_with_a_hung_step_is_recycled, [GUNICORN[0]]),
     (blocking_step_keeps_the_term, [blocking(loop) for loop in BLOCKABLE_LOOPS]),

@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
 
-from fleet import ROOT, Fleet, metric, relay, wait_for
+from fleet import ROOT, SERVE, Fleet, metric, relay, wait_for
 
 sys.path.insert(0, str(ROOT / "clients/python"))
 from dynamo_elector import AsyncElector, Busy, Elector, ElectorError, Lost, Unavailable  # noqa: E402
@@ -30,13 +30,15 @@ from dynamo_elector import AsyncElector, Busy, Elector, ElectorError, Lost, Unav
 
 class WithSidecar(unittest.TestCase):
     timing = "aggressive"
+    sidecar_options = ""
 
     def setUp(self):
         self.stack = contextlib.ExitStack()
         self.addCleanup(self.stack.close)
         self.fleet = self.stack.enter_context(Fleet())
         self.fleet.variables["DYNAMO_ELECTOR_TIMING"] = self.timing
-        self.sidecar, self.socket = self.fleet.sidecar("a"), self.fleet.replica("a") / "elector.sock"
+        self.sidecar = self.fleet.sidecar("a", f"{SERVE} {self.sidecar_options}")
+        self.socket = self.fleet.replica("a") / "elector.sock"
         self.address = f"unix:{self.socket}"
         self.elector = Elector(self.address)
         logging.getLogger("dynamo_elector").addHandler(logging.NullHandler())
@@ -548,6 +550,7 @@ class ChildOfSynchronousWork(WithSidecar):
     """The remedy of docs/guarantees.md, as printed. Under `wait()`, the child outlives a lost lease."""
 
     timing = "default"
+    sidecar_options = "--drain 2s"
 
     def hand_off(self):
         self.fleet.start("operator", "dynamo-elector", "resign", "e")

@@ -39,8 +39,10 @@ pub(crate) struct BrokerSettings {
     pub(crate) names: Vec<GlobMatcher>,
     /// The elections in which this process campaigns for itself.
     pub(crate) own_elections: Vec<String>,
-    /// How long a client may go on after it was told to stop.
-    pub(crate) drain: Duration,
+    /// How long a client may go on after a handoff or a pause has told it to stop.
+    pub(crate) handoff_drain: Duration,
+    /// How long a client may go on after this sidecar has begun to shut down.
+    pub(crate) shutdown_drain: Duration,
     /// Whether a client has started this sidecar for its own use.
     pub(crate) is_auto_started: bool,
     pub(crate) new_elector: ElectorFactory,
@@ -225,6 +227,11 @@ impl Broker {
 
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.is_cancelled()
+    }
+
+    /// How long a client may go on if it is told to stop now.
+    pub(super) fn drain(&self) -> Duration {
+        if self.is_closing() { self.settings.shutdown_drain } else { self.settings.handoff_drain }
     }
 
     /// Waits until the lock client has failed for good, so that the sidecar must be restarted.

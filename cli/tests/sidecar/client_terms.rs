@@ -109,6 +109,37 @@ fn promise_holds_through_a_handoff_a_pause_and_a_stop() {
     }
 }
 
+/// With a `ttl` of 2 s, only the drain can extend the promise beyond 2 s after the request to stop.
+#[test]
+fn only_a_handoff_without_the_option_drain_gives_a_long_step_its_time() {
+    #[derive(Debug)]
+    enum End {
+        Handoff,
+        Stop,
+    }
+
+    for (end, options, expected) in [
+        (End::Handoff, &[][..], Renewal::AskedToStop),
+        (End::Handoff, &["--drain", "2s"], Renewal::Lost),
+        (End::Stop, &[], Renewal::Lost),
+    ] {
+        let _case = case!(end, options);
+        let place = Place::new();
+        let one = place.with_timing("default").serve("one", &[&["--for-clients", "billing"], options].concat());
+        let mut lease = Lease::take(&one.server, &format!("{WAIT_FOR_TERM}&ttl=2s"));
+
+        match end {
+            End::Handoff => assert_status(&one.server.post("/v1/hand-off?name=billing"), 202),
+            End::Stop => one.signal(Signal::TERM),
+        }
+        wait_until("the request to stop", || lease.renew() != Renewal::Renewed);
+        let step_ends_at = Instant::now() + Duration::from_millis(2_100);
+        wait_until("the end of the step", || lease.renew() == Renewal::Lost || Instant::now() > step_ends_at);
+
+        assert_eq!(lease.renew(), expected);
+    }
+}
+
 #[test]
 fn client_that_stops_on_request_hands_off_at_once() {
     let place = Place::new();
