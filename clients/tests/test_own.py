@@ -4,6 +4,7 @@ import contextlib
 import http.server
 import json
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -182,6 +183,25 @@ class Own:
         )
         self.assertEqual(process.stdout.readline().lower(), "true\n")
         wait_for("one in use, the latest, and three idle ones", lambda: len(self.fleet.own_sidecars()) == 5)
+
+    def test_lock_beyond_the_limit_on_open_files_is_refused_and_none_is_lost(self):
+        process = self.start(
+            python="locks = []\nprint(flush=True)\ninput()\ntry:\n"
+            "    while len(locks) < 70: locks.append(Elector().lock(f'k{len(locks)}'))\n"
+            "except Unavailable as error: print(len(locks), error)\n"
+            "time.sleep(2.5)\nfor lock in locks: lock.release()",
+            node="console.log(); await line(); process.stdin.destroy();\n"
+            "const nest = (held) => held < 70 && new Elector().withLock(`k${held}`, {}, () => nest(held + 1))\n"
+            "  .catch((error) => (console.log(`${held} ${error.message}`), new Promise((go) => setTimeout(go, 2500))));"
+            "await nest(0);",
+        )
+        process.stdout.readline()
+        resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (128, 128))
+
+        self.tell(process)
+
+        self.assertRegex(process.stdout.read(), r"\A36 the sidecar's limit of 128 open files .*\n\Z")
+        self.assertEqual(process.wait(), 0)
 
     def test_wrong_settings_name_their_cause_at_once(self):
         usual = self.fleet.variables

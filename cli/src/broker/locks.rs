@@ -22,7 +22,7 @@ impl Broker {
     /// Acquires a lock for a client. Dropping the future cancels the request.
     pub(crate) async fn lock(self: &Arc<Self>, request: LeaseRequest) -> Result<GrantedLease, AcquireError> {
         let keys = slot_keys(&request.name, request.slots);
-        let permit = self.admit(&request.name, &keys)?;
+        let permit = self.admit(&request, &keys)?;
 
         let acquire_any = || self.locks.acquire_any(keys.iter().map(String::as_str)).take_over_if_stale();
         let acquire = acquire::wait_up_to(request.wait, &self.locks, acquire_any);

@@ -7,13 +7,13 @@ use std::time::Duration;
 use dynamo_elector::{Elector, ErrorKind, LockClient};
 use globset::GlobMatcher;
 use parking_lot::{Mutex, MutexGuard};
-use rustix::process::Pid;
+use rustix::process::{Pid, Resource, getrlimit};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
-use super::limits::{AdmissionLimits, LimitExceeded};
+use super::limits::{AdmissionLimits, LimitExceeded, files_of_request};
 use super::promise::{RenewalRefusal, RenewalReply};
 use crate::view::scan::matches_name;
 
@@ -240,7 +240,12 @@ impl Broker {
     }
 
     /// Checks that clients may hold the name, and counts the request as a waiter. `keys` are the name's record keys.
-    pub(super) fn admit(self: &Arc<Self>, name: &str, keys: &[String]) -> Result<AdmissionPermit, AcquireError> {
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        request: &LeaseRequest,
+        keys: &[String],
+    ) -> Result<AdmissionPermit, AcquireError> {
+        let name = request.name.as_str();
         let is_allowed = |name: &str| self.settings.names.iter().any(|pattern| matches_name(pattern, name));
         if !is_allowed(name) && !keys.iter().all(|key| is_allowed(key)) {
             return Err(AcquireError::Forbidden);
@@ -249,8 +254,10 @@ impl Broker {
             return Err(AcquireError::OwnElection);
         }
 
-        self.change_limits(|limits| limits.admit(name)).map_err(on_limit_exceeded)?;
-        Ok(AdmissionPermit { broker: Arc::clone(self), name: name.to_owned(), lease: None })
+        let files = files_of_request(request.process_binding.is_some());
+        let file_limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        self.change_limits(|limits| limits.admit(name, files, file_limit)).map_err(on_limit_exceeded)?;
+        Ok(AdmissionPermit { broker: Arc::clone(self), name: name.to_owned(), files, lease: None })
     }
 
     pub(super) async fn unless_closing<T>(&self, work: impl Future<Output = T>) -> Result<T, AcquireError> {
@@ -291,6 +298,7 @@ pub(super) fn lease_ended_early() -> AcquireError {
 pub(super) struct AdmissionPermit {
     broker: Arc<Broker>,
     pub(super) name: String,
+    files: u64,
     lease: Option<Uuid>,
 }
 
@@ -317,5 +325,6 @@ impl Drop for AdmissionPermit {
             }
             None => self.broker.change_limits(|limits| limits.leave(&self.name)),
         }
+        self.broker.state().limits.free_files(self.files);
     }
 }

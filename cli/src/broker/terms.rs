@@ -42,7 +42,7 @@ struct PendingRequest {
 impl Broker {
     /// Wins a term for a client. Dropping the future cancels the request.
     pub(crate) async fn term(self: &Arc<Self>, request: LeaseRequest) -> Result<GrantedLease, AcquireError> {
-        let permit = self.admit(&request.name, std::slice::from_ref(&request.name))?;
+        let permit = self.admit(&request, std::slice::from_ref(&request.name))?;
         let election = self.election_for(&request)?;
 
         // A campaign needs time for a read and a claim, or it could never win. So a request that is first in line waits

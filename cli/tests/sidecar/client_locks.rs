@@ -288,6 +288,29 @@ fn crowd_for_one_name_is_limited_and_delays_no_other_client() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn lease_beyond_the_limit_on_open_files_is_refused_until_another_has_ended() {
+    let place = Place::new();
+    let one = place.with_timing("economy").serve("one", &["--for-clients", "*"]);
+    let limit = Rlimit { current: Some(48), maximum: Some(48) };
+    rustix::process::prlimit(Some(one.pid()), Resource::Nofile, limit).unwrap();
+    let take = |number| Lease::take(&one.server, &format!("/v1/locks?name=k{number}&ttl=5m&settle=0"));
+    let mut leases: Vec<_> = (0..6).map(take).collect();
+
+    for kind in ["locks", "terms"] {
+        let refused = one.server.post(&format!("/v1/{kind}?name=next&settle=0"));
+        assert_status(&refused, 429);
+        assert_contains(&refused.body, "limit of 48 open files");
+    }
+    for lease in &mut leases {
+        assert_eq!(lease.renew(), Renewal::Renewed);
+    }
+
+    leases[0].release("");
+    take(6);
+}
+
+#[test]
 fn wrong_request_gets_a_status_and_its_cause() {
     let place = Place::new();
     let one = place.serve("one", &["--for-clients", "customer/*", "own", "--name", "own"]);
