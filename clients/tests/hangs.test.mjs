@@ -20,10 +20,10 @@ const PRELUDE = `import { readFileSync, writeSync } from "node:fs"; import { Ele
 const token = (lease) => lease.fencingToken;
 
 /** Starts a holder on a new table, and waits for its first line. `other` is an elector of this process on that table. */
-async function hold(context, script, variables = {}) {
+async function hold(context, script, variables = {}, flags = []) {
   const embedded = path.join(mkdtempSync(path.join(tmpdir(), "hangs")), "locks.db");
   const env = { ...process.env, DYNAMO_ELECTOR_EMBEDDED: embedded, ...variables };
-  const holder = spawn(process.execPath, ["--input-type=module", "-e", PRELUDE + script], { env });
+  const holder = spawn(process.execPath, [...flags, "--input-type=module", "-e", PRELUDE + script], { env });
   context.after(() => holder.kill("SIGKILL"));
   const [lines, errors] = [holder.stdout, holder.stderr].map((input) => createInterface({ input })[Symbol.asyncIterator]());
   const next = async (from = lines) => (await from.next()).value;
@@ -72,6 +72,28 @@ describe("holder of a lock", { concurrency: true, timeout: 150_000 }, () => {
     assert.equal(await next(), "threads: 1");
     assert.deepEqual(await exited, [0, null]);
   });
+
+  for (const [flags, expected] of [[[], 1], [["--allow-worker"], 0]]) {
+    test(`gets ${expected} warnings of --allow-worker under --permission ${flags}`, async (context) => {
+      const permissions = ["--no-warnings", "--permission", "--allow-fs-read=*", "--allow-child-process", "--allow-net"];
+      // Only a renewal could bring an hour, so each check asks the sidecar. The client skips that for 2 s after a failure.
+      const script = `const warnings = [];
+        console.warn = (line) => warnings.push(line);
+        await elector.withLock("k", {}, async (lock) => {
+          for (const pauseMs of [2500, 0]) {
+            try { lock.ensure(3_600_000); } catch {}
+            await lock.sleep(pauseMs);
+          }
+          block();
+        });
+        console.log(warnings.filter((line) => line.includes("--allow-worker")).length);`;
+      const { holder, next } = await hold(context, script, {}, [...permissions, ...flags]);
+
+      holder.stdin.end();
+
+      assert.equal(await next(), String(expected));
+    });
+  }
 
   test("loses it while suspended", async (context) => {
     const script = `await elector.withLock("k", {}, block).catch((error) => console.log(error.name));`;
