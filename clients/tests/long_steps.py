@@ -15,8 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from fleet import PROGRAM, wait_for
 from python_scripts import GEVENT, PRELUDE, new_fleet, report
 
-#: In seconds.
-STEP = 20
+#: In seconds. It outlasts the 25 s for which a handoff extends the promise, plus the ttl.
+STEP = 40
+#: Longer than any promise of the default lease, and than the default wait of `stop`.
+SHORT_STEP = 14
 #: How long a case waits for anything.
 PATIENCE = 120
 SIDECARS = ["own", "shared"]
@@ -171,6 +173,39 @@ def no_leader_starts_beside_a_step(client, kind, sidecar, event):
             assert "k is lost" not in log and "Lost" not in log, log
 
 
+#: Steps that the end of the promise interrupts.
+CANCELLABLE_STEPS = {
+    "threads": f"term.lost.wait({SHORT_STEP}); term.ensure(); say('done')",
+    "asyncio": f"await asyncio.sleep({SHORT_STEP}); say('done')",
+    "node": f"await delay({SHORT_STEP}_000, null, {{ signal: term.lost }}); say('done');",
+}
+
+
+def operator_cancels_no_step_that_a_deploy_lets_finish(client, sidecar, verb):
+    """The step begins with the request to stop, so all of it is in the drain."""
+    until_stop = {"threads": "term.stopping.wait()", "asyncio": "await term.stopping.wait()"}
+    work = f"{until_stop.get(client, 'await term.sleep(Infinity)')}; {CANCELLABLE_STEPS[client]}"
+    with new_fleet() as fleet:
+        start(fleet, "a", PROGRAMS[client], work, address_of(fleet, sidecar))
+        wait_for_entry(fleet, "begin")
+
+        operate(fleet, *{"handoff": ["hand-off", "k"], "pause": ["pause", "k", "--yes"]}[verb])
+
+        wait_for_entry(fleet, "end")
+        assert ledger(fleet)[:3] == ["begin", "done", "end"], ledger(fleet)
+
+
+def default_wait_outlasts_a_slow_handoff(*words):
+    with new_fleet() as fleet:
+        start(fleet, "a", PROGRAMS["threads"], "term.stopping.wait(); time.sleep(32)")
+        wait_for_entry(fleet, "begin")
+        fleet.sidecar("b", "dynamo-elector serve k --id b --listen unix:elector.sock")
+
+        status = operate(fleet, *words).wait(PATIENCE)
+
+        assert status == 0, status
+
+
 # Work that must still hand off, although it does not watch `stopping`
 
 #: The client, the work and its options.
@@ -197,8 +232,10 @@ def work_hands_off(form, sidecar):
         start_standby(fleet)
 
         handoff(fleet, [])
+        asked_at = time.monotonic()
 
         wait_for_entry(fleet, "next")
+        print(f"{form}, {sidecar}: the next leader works {time.monotonic() - asked_at:.1f} s after the request")
 
 
 def suspended_leader_is_replaced(client, event):
@@ -266,6 +303,10 @@ EXITS = {
     "lost": (f"while not term.lost.is_set(): say('step'); time.sleep({STEP})", "", True),
     "lost beside sleep": ("say('step')\n        while not term.lost.is_set(): time.sleep(1); term.sleep(1)", "", True),
     "ensure beside sleep": ("say('step')\n        while True: term.ensure(); time.sleep(1); term.sleep(0)", "", True),
+    "short steps with ensure": ("say('step')\n        while True: term.ensure(); time.sleep(3)", "", True),
+    "short steps with remaining": ("say('step')\n        while term.remaining(): time.sleep(3)", "", True),
+    "watchdog": ("while term.sleep(0): say('step'); time.sleep(75)", "", True),
+    "stop without a limit": ("while term.sleep(0): say('step'); time.sleep(75)", "leader.stop(None)", True),
     "stop with a timeout": ("while term.sleep(0): say('step'); time.sleep(3600)", "leader.stop(10)", False),
     "Ctrl-C during stop": ("while term.sleep(0): say('step'); time.sleep(3600)", INTERRUPTED_STOP, False),
     "no check": ("while True: say('step'); time.sleep(3600)", "", False),
@@ -277,12 +318,97 @@ def exit_waits_for_work_that_listens(form):
     work, ending, is_awaited = EXITS[form]
     main = f"while 'step' not in open('../ledger').read(): time.sleep(0.05)\n{ending}"
     with new_fleet() as fleet:
-        leader = start(fleet, "a", PRELUDE + THREADS + main, work)
+        options = "watchdog=600" if form == "watchdog" else ""
+        leader = start(fleet, "a", PRELUDE + THREADS + main, work, options=options)
 
         assert leader.wait(PATIENCE) == 0
 
         assert ledger(fleet) == ["begin", "step"] + ["end"] * is_awaited, ledger(fleet)
+        # A wait that runs out would have failed the term.
         assert wait_for_end_reason(fleet) != "work_failed"
+
+
+#: What the work does when the main thread ends.
+WORK_AT_EXIT = {
+    "sleeps": "say('step'); term.sleep(3600)",
+    "blocks": "while term.sleep(0): say('step'); __import__('queue').Queue().get()",
+    "is in a step": f"while term.sleep(0): say('step'); term.stopping.wait(); time.sleep({SHORT_STEP})",
+}
+#: How the main thread ends, and the exit status of the process.
+ENDS_OF_MAIN = {
+    "raises": ("raise KeyError", 1),
+    "exits": ("exit()", 0),
+    "exits at SIGTERM": ("signal.signal(signal.SIGTERM, lambda *_: exit()); signal.raise_signal(signal.SIGTERM)", 0),
+    "dies of SIGTERM": ("signal.raise_signal(signal.SIGTERM)", -signal.SIGTERM),
+}
+UNTIL_GO = "while not os.path.exists('go'): time.sleep(0.05)\n"
+
+
+def leader_is_replaced_after_its_main_thread(end, work, sidecar):
+    ending, expected_status = ENDS_OF_MAIN[end]
+    is_killed = expected_status < 0
+    with new_fleet() as fleet:
+        source = PRELUDE + THREADS + UNTIL_GO + ending
+        leader = start(fleet, "a", source, WORK_AT_EXIT[work], address_of(fleet, sidecar))
+        wait_for_entry(fleet, "step")
+        start_standby(fleet)
+
+        (fleet.replica("a") / "go").touch()
+        ended_at = time.monotonic()
+
+        wait_for_entry(fleet, "next")
+        delay = time.monotonic() - ended_at
+        reason = wait_for_end_reason(fleet)
+        print(f"main {end}, work {work}, {sidecar}: replaced after {delay:.1f} s, {reason}")
+        assert leader.wait(PATIENCE) == expected_status, leader.returncode
+        is_cut = is_killed or work == "blocks"
+        assert ledger(fleet) == ["begin", "step"] + ["end"] * (not is_cut) + ["next"], ledger(fleet)
+        assert (reason == "work_failed") == (is_cut or end == "raises"), reason
+        log = (fleet.replica("a") / "log").read_text()
+        assert log.count("the exit cuts the work of k short") == (is_cut and not is_killed), log
+
+
+def exit_waits_for_all_leaders_concurrently():
+    """Each work returns only when all have been told to stop."""
+    script = """
+import threading
+elected, stopped = threading.Barrier(4), threading.Barrier(3)
+def work(term): elected.wait(); term.stopping.wait(); stopped.wait()
+for name in 'abc': Elector().lead(name, work)
+elected.wait()
+"""
+    with new_fleet() as fleet:
+        assert start(fleet, "a", PRELUDE + script).wait(PATIENCE) == 0
+
+        log = (fleet.replica("a") / "log").read_text()
+        assert "has not stopped" not in log, log
+
+
+ASYNC_MAIN = """
+async def main():
+    elected = asyncio.Event()
+    async def work(term): elected.set(); await term.stopping.wait()
+    leader = AsyncElector(ADDRESS).lead('k', work)
+    await elected.wait()
+    WORK
+"""
+#: How the main coroutine ends, the code that runs it, and whether the term has failed.
+ENDS_OF_EVENT_LOOP = {
+    "raises": ("raise KeyError", "asyncio.run(main())", True),
+    "raises under uvloop": ("raise KeyError", "import uvloop; uvloop.run(main())", True),
+    "exits": ("raise SystemExit", "asyncio.run(main())", False),
+    "returns inside except": ("pass", "try: import absent\nexcept ImportError: asyncio.run(main())", False),
+}
+
+
+def only_an_exception_of_the_main_coroutine_fails_the_term(form):
+    ending, runner, has_failed = ENDS_OF_EVENT_LOOP[form]
+    with new_fleet() as fleet:
+        start(fleet, "a", PRELUDE + ASYNC_MAIN + runner, ending).wait(PATIENCE)
+
+        reason = wait_for_end_reason(fleet)
+
+        assert (reason == "work_failed") == has_failed, reason
 
 
 def stop_in_a_signal_handler_returns_although_the_work_needs_the_interrupted_code():
@@ -363,6 +489,12 @@ def cases():
         words = name or ", ".join(getattr(argument, "__name__", str(argument)) for argument in arguments)
         return f"{function.__name__}: {words}", functools.partial(function, *arguments)
 
+    for end, work in itertools.product(ENDS_OF_MAIN, WORK_AT_EXIT):
+        yield case(leader_is_replaced_after_its_main_thread, end, work, "own")
+    for end, work in [("raises", "sleeps"), ("exits", "blocks")]:
+        yield case(leader_is_replaced_after_its_main_thread, end, work, "shared")
+    for form in EXITS:
+        yield case(exit_waits_for_work_that_listens, form)
     for client, sidecar, event in itertools.product(PROGRAMS, SIDECARS, [handoff, pause, deploy]):
         yield case(no_leader_starts_beside_a_step, client, "waiting", sidecar, event)
     for client, event in itertools.product(PROGRAMS, [handoff, pause, deploy, nothing]):
@@ -371,8 +503,14 @@ def cases():
         yield case(term_without_a_block_hands_off, *arguments, name=form)
     for form, sidecar in itertools.product(UNCOOPERATIVE, SIDECARS):
         yield case(work_hands_off, form, sidecar)
-    for form in EXITS:
-        yield case(exit_waits_for_work_that_listens, form)
+    for client, sidecar in itertools.product(PROGRAMS, SIDECARS):
+        yield case(operator_cancels_no_step_that_a_deploy_lets_finish, client, sidecar, "handoff")
+    yield case(operator_cancels_no_step_that_a_deploy_lets_finish, "asyncio", "own", "pause")
+    for words in [["hand-off", "k"], ["resign", "k"], ["transfer", "k", "--to", "b"]]:
+        yield case(default_wait_outlasts_a_slow_handoff, *words, name=words[0])
+    yield case(exit_waits_for_all_leaders_concurrently, name="threads")
+    for form in ENDS_OF_EVENT_LOOP:
+        yield case(only_an_exception_of_the_main_coroutine_fails_the_term, form)
     yield case(stop_in_a_signal_handler_returns_although_the_work_needs_the_interrupted_code, name="threads")
     for client, event in itertools.product(["threads", "node"], [nothing, handoff]):
         yield case(suspended_leader_is_replaced, client, event)
