@@ -1,4 +1,6 @@
 //! Runs operators' requests in the background for a server or `top`, and keeps their progress and outcomes.
+//!
+//! An outcome says what was true when its request ended. It never changes afterwards, so it is displayed with its age.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,13 +13,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
-use super::job::JobAction;
+use super::election::{ElectionRequest, OutcomeWithRecord};
 use super::outcome::RequestOutcome;
 use super::shards::GroupChange;
 use super::wait::RequestWait;
 use crate::output::ErrorText;
-use crate::view::{ElectionSnapshot, View};
+use crate::view::View;
 
 /// How many requests are kept. To make room, the oldest request that has ended is dropped.
 const CAPACITY: usize = 100;
@@ -28,7 +29,7 @@ const SHOW_OUTCOME_FOR: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone)]
 pub(crate) enum RequestSubject {
     Election(ElectionRequest),
-    Job { job: String, title: String, action: JobAction },
+    Job { job: String, title: String },
     Group { title: String, change: GroupChange },
 }
 
@@ -58,38 +59,6 @@ impl TrackedRequest {
         match &self.subject {
             RequestSubject::Election(request) => request.title(),
             RequestSubject::Job { title, .. } | RequestSubject::Group { title, .. } => title.clone(),
-        }
-    }
-
-    /// Whether the request had ended before a read that is `read_age` old. Only such a read can outdate the outcome.
-    pub(crate) fn has_ended_before(&self, read_age: Duration) -> bool {
-        self.ended.is_some_and(|ended| ended.elapsed() > read_age)
-    }
-
-    /// Whether the request had its effect before a read that is `read_age` old.
-    pub(crate) fn was_done_before(&self, read_age: Duration) -> bool {
-        self.answer.outcome.is_in_effect() && self.has_ended_before(read_age)
-    }
-
-    /// Whether the election has left the state that the outcome describes.
-    pub(crate) fn is_outdated_by(&self, election: &ElectionSnapshot) -> bool {
-        let Some((record, _)) = &self.answer.record else { return false };
-        if !self.has_ended_before(election.read_age.unwrap_or_default()) {
-            return false;
-        }
-
-        if record.pause() != election.pause.as_deref() {
-            return true;
-        }
-
-        let has_leader_left = self.answer.leader().is_some() && election.liveness.is_vacant();
-        match self.election_request().map(|request| &request.change) {
-            // This outcome says nothing about a leader.
-            Some(ElectionChange::Resume) | None => false,
-            Some(ElectionChange::Pause | ElectionChange::PauseAfterTerm) => has_leader_left,
-            Some(ElectionChange::HandOff | ElectionChange::Resign | ElectionChange::Transfer { .. }) => {
-                has_leader_left || election.fencing_token > record.fencing_token()
-            }
         }
     }
 
@@ -178,14 +147,9 @@ impl RequestTracker {
         })
     }
 
-    /// The running requests for an election, and the recently ended ones whose outcomes still hold. The latest comes
-    /// first.
-    pub(crate) fn recent_for_election(&self, view: &View, name: &str) -> Vec<TrackedRequest> {
-        let mut requests = self.recent(name, |subject| matches!(subject, RequestSubject::Election(_)));
-        if let Some(election) = view.election(name) {
-            requests.retain(|request| !request.is_outdated_by(&election));
-        }
-        requests
+    /// The running and recently ended requests for a whole election, latest first.
+    pub(crate) fn recent_for_election(&self, name: &str) -> Vec<TrackedRequest> {
+        self.recent(name, |subject| matches!(subject, RequestSubject::Election(_)))
     }
 
     pub(crate) fn get(&self, id: Uuid) -> Option<TrackedRequest> {

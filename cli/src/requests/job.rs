@@ -55,11 +55,6 @@ impl JobAction {
         }
     }
 
-    /// Whether this is a pause or a resume, and `job` shows that it has been undone.
-    pub(crate) fn is_undone_in(self, job: &JobStatus) -> bool {
-        matches!(self, Self::Pause | Self::Resume) && self.applies_to(job)
-    }
-
     /// Writes the request to the table. Only a pause records `by` and `reason`.
     pub(crate) async fn store(
         self,
@@ -137,7 +132,7 @@ impl JobRequest {
     pub(crate) async fn outcome(&mut self, mut wait: RequestWait) -> anyhow::Result<RequestOutcome> {
         match &mut self.stored {
             StoredJobAction::Trigger { run_id } => {
-                Ok(RequestOutcome::new(OutcomeKind::Accepted, format!("the leader will run {run_id}")))
+                Ok(RequestOutcome::new(OutcomeKind::Accepted, format!("triggered {run_id}")))
             }
             StoredJobAction::Resume { resumed_jobs } => Ok(RequestOutcome::done(resumed_text(&self.job, resumed_jobs))),
             StoredJobAction::Pause(pause) => wait_until_stopped(&self.schedule, &self.job, pause, wait).await,

@@ -8,7 +8,6 @@ use super::outcome::{OutcomeKind, RequestOutcome};
 use super::wait::RequestWait;
 use crate::output::shell_quote;
 use crate::supervisor::AncestorLeases;
-use crate::view::groups::Group;
 use crate::view::same_name::leader_beside_group;
 
 #[derive(Debug, Clone)]
@@ -35,16 +34,6 @@ impl GroupChange {
             Self::SetCheckpoint { shard: name, .. } | Self::DeleteCheckpoint { shard: name } => name == shard,
             Self::SetCount(_) | Self::Drain { .. } | Self::Undrain { .. } | Self::Repair => true,
         }
-    }
-
-    /// Whether this is a pause or a resume, and `group` shows a shard for which it has been undone.
-    pub(crate) fn is_undone_in(&self, group: &Group) -> bool {
-        let (names, is_paused) = match self {
-            Self::Pause(names) => (names, true),
-            Self::Resume(names) => (names, false),
-            _ => return false,
-        };
-        group.shards.iter().any(|shard| (shard.state == "paused") != is_paused && names.contains(&shard.name))
     }
 
     pub(crate) async fn store(self, admin: &ShardAdmin, group: &str) -> Result<GroupRequest, Error> {

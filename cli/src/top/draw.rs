@@ -175,8 +175,12 @@ fn detail_lines(screen: &ElectionsScreen, election: &ElectionSnapshot) -> Vec<Li
     }
 
     if let Some(request) = &screen.request {
-        lines.push(Line::from(escape(&format!(" {}. {}", request.title(), request.result()))));
-    } else if let Some(text) = &election.operator_request {
+        let age = request.ended.map(|ended| format!(" (as of {})", ago(ended.elapsed()))).unwrap_or_default();
+        lines.push(Line::from(escape(&format!(" {}. {}{age}", request.title(), request.result()))));
+    }
+    // While a request of this process is open, the record's instruction would repeat it.
+    let has_open_request = screen.request.as_ref().is_some_and(|request| request.ended.is_none());
+    if !has_open_request && let Some(text) = &election.operator_request {
         lines.push(Line::from(format!(" {}", escape(text))));
     }
 

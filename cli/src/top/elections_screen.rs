@@ -134,7 +134,7 @@ impl ElectionsScreen {
         self.renewals = self.view.renewals(name);
         let schedule = self.view.schedules.get(name);
         self.job_summary = schedule.zip(election).map(|(schedule, election)| schedule.latest().summary(election));
-        self.request = self.requests.recent_for_election(&self.view, name).into_iter().next();
+        self.request = self.requests.recent_for_election(name).into_iter().next();
     }
 
     /// Handles a key press, and returns whether `top` should quit.

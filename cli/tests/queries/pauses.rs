@@ -1,7 +1,5 @@
 //! What the CLI and the web pages show about a paused election, and about the outcome of an operator's request.
 
-use std::time::Duration;
-
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::aws::Aws;
 use dynamo_elector_rig::cli::{Fate, Place, Remote, Running, Server, exit, on_terminal, wait_until};
@@ -201,11 +199,11 @@ fn job_waits_for_its_repeated_run_after_a_drain() {
 }
 
 #[test]
-fn outcome_of_a_request_is_shown_only_while_it_holds() {
+fn outcome_of_a_request_stays_with_its_age_after_it_is_undone() {
     struct Case {
         request: &'static str,
         outcome: &'static str,
-        /// A command after which the outcome is no longer true.
+        /// A command that ends the state which the outcome describes.
         undo: &'static str,
     }
     let cases = [
@@ -220,10 +218,12 @@ fn outcome_of_a_request_is_shown_only_while_it_holds() {
     for Case { request, outcome, undo } in cases {
         replica.server.post(&format!("/v1/operator/{request}"));
         wait_until(outcome, || page().contains(outcome));
-        std::thread::sleep(Duration::from_secs(1));
-        assert_contains(page(), outcome);
 
         table.run(undo).ok();
-        wait_until("a page without the outcome", || !page().contains(outcome));
+        wait_until("a page with a leader", || page().contains("web-1</strong>"));
+
+        let page = page();
+        let (_, from_outcome) = page.split_once(outcome).expect(&page);
+        assert_contains(from_outcome.split("</p>").next().unwrap(), "(as of ");
     }
 }

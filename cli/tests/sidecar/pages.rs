@@ -1,7 +1,6 @@
 //! The web pages as a browser receives them, and their protection against cross-site requests.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, Running, Server, Serving, wait_for, wait_until};
@@ -287,7 +286,7 @@ fn ui_changes_checkpoints_and_the_count_of_stopped_shards_only() {
 }
 
 #[test]
-fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
+fn outcome_of_a_pause_of_a_job_or_a_shard_stays_with_its_age_after_a_resume() {
     const OUTCOME: &str = "Done: paused";
     struct Case {
         page: &'static str,
@@ -313,14 +312,12 @@ fn pause_of_a_job_or_a_shard_is_reported_only_while_it_holds() {
         let fields = format!("{hidden}&by=alice&token=secret");
         assert_status(&server.post_form(&format!("/ui/{form}"), SAME_ORIGIN, &fields), 303);
         page_with(&server, &path, OUTCOME);
-
-        // After 2 s, the page is based on a read of the table that is newer than the pause. The page must still show
-        // the outcome of the request.
-        std::thread::sleep(Duration::from_secs(2));
-        assert_contains(server.get(&path).body, OUTCOME);
+        page_with(&server, &path, "do=resume");
 
         place.run(resume).ok();
-        wait_until("a page without the outcome", || !server.get(&path).body.contains(OUTCOME));
+
+        let page = page_with(&server, &path, "do=pause");
+        assert_contains(between(&page, OUTCOME, "</p>"), "(as of ");
     }
 }
 

@@ -24,7 +24,7 @@ const MAX_TERMS: usize = 50;
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let election = pages.fresh_election(&query).await?;
-    let requests = pages.requests.recent_for_election(&pages.view, &election.name);
+    let requests = pages.requests.recent_for_election(&election.name);
     let mut terms = pages.view.terms(&election.name);
     terms.truncate(MAX_TERMS);
 

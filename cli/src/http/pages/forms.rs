@@ -90,6 +90,7 @@ pub(super) fn request_notices(query: &QueryParams, requests: &[TrackedRequest]) 
                 }
                 ". "
                 strong { (format_message(&request.result())) }
+                @if let Some(ended) = request.ended { " (as of " (time_ago(ended.elapsed())) ")" }
             }
         }
     }

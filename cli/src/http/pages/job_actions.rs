@@ -13,9 +13,9 @@ use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, te
 use super::layout::{time_ago, url_encode};
 use super::page_state::{ErrorPage, PageState};
 use crate::http::request::QueryParams;
+use crate::requests::RequestSubject;
 use crate::requests::job::{JobAction, SeenJob};
-use crate::requests::{OutcomeKind, RequestOutcome, RequestSubject};
-use crate::view::job::{JobView, since};
+use crate::view::job::since;
 
 /// An action, and the texts of its confirmation form.
 struct JobActionForm {
@@ -67,25 +67,10 @@ fn requested_form(query: &QueryParams) -> Result<&'static JobActionForm, ErrorPa
     form.ok_or_else(forms::no_such_action)
 }
 
-/// Shows the operators' latest requests for a job, each with its result, unless that result no longer holds.
-pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: JobView<'_>) -> Html {
-    let is_of_job =
-        |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if *name == job.status.name);
-    let mut requests = pages.requests.recent(election, is_of_job);
-    requests.retain(|request| match request.subject {
-        RequestSubject::Job { action, .. } if request.was_done_before(job.age) => !action.is_undone_in(job.status),
-        _ => true,
-    });
-
-    for request in &mut requests {
-        let is_trigger = matches!(request.subject, RequestSubject::Job { action: JobAction::Trigger, .. });
-        let is_accepted = request.answer.outcome.status == OutcomeKind::Accepted;
-        if is_trigger && is_accepted && job.status.triggers_left == 0 && request.has_ended_before(job.age) {
-            request.answer =
-                RequestOutcome::new(OutcomeKind::Done, "the run no longer waits: see the last runs").into();
-        }
-    }
-    forms::request_notices(query, &requests)
+/// Shows the operators' latest requests for a job, each with its result.
+pub(super) fn request_notices(pages: &PageState, query: &QueryParams, election: &str, job: &str) -> Html {
+    let is_of_job = |subject: &RequestSubject| matches!(subject, RequestSubject::Job { job: name, .. } if name == job);
+    forms::request_notices(query, &pages.requests.recent(election, is_of_job))
 }
 
 pub(super) fn action_bar(pages: &PageState, election: &str, job: &JobStatus) -> Html {
@@ -177,8 +162,7 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         Err(error) => return Err(forms::write_error(&error)),
     };
 
-    let subject =
-        RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title), action: form.action };
+    let subject = RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title) };
     let tracked = pages.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
     Ok(forms::result_page(link(&election.name, job), &tracked))
 }

@@ -93,7 +93,7 @@ pub(super) async fn job_page(
         h1 { (status_icon(job.mark())) (job.status.name) }
         (job_actions::action_bar(&pages, name, job.status))
         @if job.is_unknown { (unknown_box(&reading.summary(&election).0)) }
-        (job_actions::request_notices(&pages, &query, name, job))
+        (job_actions::request_notices(&pages, &query, name, &job.status.name))
         p {
             "One of the " a href={ "jobs?name=" (url_encode(name)) } { "jobs of " (name) } ". "
             (leader_sentence(&election))

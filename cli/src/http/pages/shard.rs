@@ -42,7 +42,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         h1 { (title) }
         (action_bar(&pages, name, group, Some(shard_name)))
         @if let Err(why) = &checkpoint { (unknown_box(why)) }
-        (request_notices(&pages, &query, name, Some(shard_name), group))
+        (request_notices(&pages, &query, name, Some(shard_name)))
         p { a href=(link(name, None)) { "All shards of " (name) } }
         dl.facts #facts {
             @match group {

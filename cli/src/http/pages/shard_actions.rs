@@ -16,7 +16,7 @@ use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
 use crate::requests::RequestSubject;
 use crate::requests::shards::GroupChange;
-use crate::view::groups::{self, Group, Shard};
+use crate::view::groups::{Group, Shard};
 use crate::view::{Patience, read_once};
 
 /// Says what the actions do, for a server that does not offer them.
@@ -127,27 +127,13 @@ fn is_offered(action: ShardAction, group: &Group, shard: Option<&str>) -> bool {
     }
 }
 
-/// Shows the operators' latest requests for a group, or those that concern its `shard`, each with its result, unless that
-/// result no longer holds. `group` is `None` if the group can't be read.
-pub(super) fn request_notices(
-    pages: &PageState,
-    query: &QueryParams,
-    name: &str,
-    shard: Option<&str>,
-    group: Option<&Group>,
-) -> Html {
+/// Shows the operators' latest requests for a group, or those that concern its `shard`, each with its result.
+pub(super) fn request_notices(pages: &PageState, query: &QueryParams, name: &str, shard: Option<&str>) -> Html {
     let is_wanted = |subject: &RequestSubject| match subject {
         RequestSubject::Group { change, .. } => shard.is_none_or(|shard| change.concerns(shard)),
         _ => false,
     };
-    let mut requests = pages.requests.recent(name, is_wanted);
-    requests.retain(|request| match (&request.subject, group) {
-        (RequestSubject::Group { change, .. }, Some(group)) if request.was_done_before(groups::MAX_AGE) => {
-            !change.is_undone_in(group)
-        }
-        _ => true,
-    });
-    forms::request_notices(query, &requests)
+    forms::request_notices(query, &pages.requests.recent(name, is_wanted))
 }
 
 /// The buttons of a shard's or a group's page. `group` is `None` if the group can't be read.

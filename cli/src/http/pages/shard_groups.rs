@@ -52,7 +52,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         h1 { (name) }
         (action_bar(&pages, name, group, None))
         @if let Err(why) = &reading { (unknown_box(why)) }
-        (request_notices(&pages, &query, name, None, group))
+        (request_notices(&pages, &query, name, None))
         @if let Some(group) = group {
             p #summary { (group.summary()) }
             @for problem in &group.problems { (problem_box(problem)) }
