@@ -21,7 +21,7 @@ mod wait;
 
 pub(crate) use background::{RequestSubject, RequestTracker, TrackRequestError, TrackedRequest};
 pub(crate) use election::{ElectionChange, ElectionRequest, OutcomeWithRecord};
-pub(crate) use outcome::{OutcomeKind, RequestOutcome};
+pub(crate) use outcome::{OutcomeKind, RequestOutcome, change_error, may_have_been_applied};
 pub(crate) use wait::RequestWait;
 
 /// The name under which requests are recorded by default: `USER@HOST`, or only the host if `$USER` is empty.

@@ -15,7 +15,7 @@ use crate::exit;
 use crate::input::Name;
 use crate::output::Output;
 use crate::requests::job::{JobAction, JobRequest, StoredJobAction};
-use crate::requests::{OutcomeKind, RequestOutcome, RequestWait};
+use crate::requests::{OutcomeKind, RequestOutcome, RequestWait, change_error};
 use crate::view::ScheduleTarget;
 use backfill_range::BackfillBound;
 
@@ -132,32 +132,32 @@ pub(crate) async fn run(store: &StoreOptions, output: Output, options: JobsOptio
             return trigger_and_wait(output, admin, name, job, *timeout).await;
         }
         JobsCommand::Trigger { job, wait: false, .. } => {
-            let request = JobAction::Trigger.store(&schedule, job, "", "").await?;
+            let request = JobAction::Trigger.store(&schedule, job, "", "").await.map_err(change_error)?;
             (job, wait_for_outcome(request, RequestWait::silent(Duration::ZERO)).await?)
         }
         JobsCommand::Pause { job, reason, by, timeout } => {
-            let request = JobAction::Pause.store(&schedule, job, by, reason).await?;
+            let request = JobAction::Pause.store(&schedule, job, by, reason).await.map_err(change_error)?;
             (job, wait_for_outcome(request, RequestWait::printing(output, *timeout)).await?)
         }
         JobsCommand::Resume { job } => {
-            let request = JobAction::Resume.store(&schedule, job, "", "").await?;
+            let request = JobAction::Resume.store(&schedule, job, "", "").await.map_err(change_error)?;
             (job, wait_for_outcome(request, RequestWait::silent(Duration::ZERO)).await?)
         }
         JobsCommand::Cancel { job, timeout } => {
-            let request = JobAction::Cancel.store(&schedule, job, "", "").await?;
+            let request = JobAction::Cancel.store(&schedule, job, "", "").await.map_err(change_error)?;
             (job, wait_for_outcome(request, RequestWait::silent(*timeout)).await?)
         }
         JobsCommand::Backfill { job, from, until } => {
             let zone = backfill_range::time_zone(admin, job, [*from, *until]).await?;
             let from = SystemTime::try_from(from.earliest(&zone)?)?;
             let until = SystemTime::try_from(until.latest(&zone)?)?;
-            let runs = admin.backfill(job, from, until).await?;
+            let runs = admin.backfill(job, from, until).await.map_err(change_error)?;
 
             let outcome = RequestOutcome::new(OutcomeKind::Accepted, format!("the leader will run {runs} occurrences"));
             (job, (outcome, JobCommandDetails::Runs { runs }))
         }
         JobsCommand::CancelBackfill { job } => {
-            admin.cancel_backfill(job).await?;
+            admin.cancel_backfill(job).await.map_err(change_error)?;
 
             let message = "backfills cancelled; runs may start until the leader has seen that, and are not stopped";
             (job, (RequestOutcome::new(OutcomeKind::Accepted, message), JobCommandDetails::Runs { runs: 0 }))
@@ -198,7 +198,7 @@ async fn trigger_and_wait(
     job: &str,
     limit: Option<Duration>,
 ) -> anyhow::Result<u8> {
-    let run_id = admin.trigger(job).await?;
+    let run_id = admin.trigger(job).await.map_err(change_error)?;
     output.note(&format!("waiting for {run_id}"));
     let waited = timeout(limit.unwrap_or(Duration::MAX), admin.wait_for_run(&run_id)).await;
     let ended_run = waited.ok().transpose()?;

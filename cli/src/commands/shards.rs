@@ -15,7 +15,7 @@ use crate::exit;
 use crate::input::Name;
 use crate::output::{Colour, InvalidInput, Output, ago, millis, print_bytes};
 use crate::requests::shards::{GroupChange, refuse_old_checkpoints};
-use crate::requests::{RequestOutcome, RequestWait};
+use crate::requests::{RequestOutcome, RequestWait, change_error};
 use crate::view::groups::{Group, Member, read_verified, verify_unless_member_alive};
 use crate::view::job::since;
 use crate::view::liveness::WatchPolicy;
@@ -228,7 +228,7 @@ async fn change_group(
         GroupChangeCommand::Undrain { member } => (GroupChange::Undrain { member }, None),
         GroupChangeCommand::Repair { .. } => (GroupChange::Repair, None),
     };
-    let request = change.store(admin, name).await?;
+    let request = change.store(admin, name).await.map_err(change_error)?;
     let outcome = request.outcome(locks.clone(), RequestWait::printing(output, wait_limit)).await?;
     show_outcome(output, name, &outcome)
 }

@@ -10,6 +10,7 @@
 //! | What is the state of the scheduled jobs? | [`jobs`] |
 //! | How does an operator make changes? | [`election_actions`], [`job_actions`], [`shard_actions`], [`forms`] |
 //! | Why does a form act only once? | [`sent_forms`] |
+//! | What does a form say if it fails? | [`form_error`] |
 //! | How does a user find a name? | [`search`] |
 //!
 //! All links are relative, so that a proxy can serve the pages under another path.
@@ -17,6 +18,7 @@
 mod charts;
 mod election;
 mod election_actions;
+mod form_error;
 mod forms;
 mod job_actions;
 mod jobs;

@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::outcome::{OutcomeKind, RequestOutcome};
+use super::outcome::{OutcomeKind, RequestOutcome, change_error};
 use super::step_down::{LeaderReaction, StepDownTracker, why_ignored};
 use super::wait::RequestWait;
 use crate::output::{ago, ms_since, shell_quote};
@@ -150,14 +150,14 @@ impl ElectionRequestRunner {
             ElectionChange::Resign => self.move_leadership(operator.resign(key)).await,
             ElectionChange::Transfer { to } => self.move_leadership(operator.transfer(key, to)).await,
             ElectionChange::Pause => {
-                let record = operator.pause(key).await?;
+                let record = operator.pause(key).await.map_err(change_error)?;
                 let had_leader = !Liveness::of(&record).is_vacant();
                 let stopped = self.wait_until_stopped(record).await;
                 let answer = stopped.context("the pause is stored, but the work may not have stopped")?;
                 self.check_group_after_pause(answer, had_leader).await
             }
             ElectionChange::PauseAfterTerm => {
-                let record = operator.pause_after_term(key).await?;
+                let record = operator.pause_after_term(key).await.map_err(change_error)?;
                 let had_leader = !Liveness::of(&record).is_vacant();
                 self.check_group_after_pause(paused_after_term(self.pause_in_force(&record), record), had_leader).await
             }
@@ -200,7 +200,7 @@ impl ElectionRequestRunner {
     async fn resume(&self, operator: &Operator) -> anyhow::Result<OutcomeWithRecord> {
         // This read only serves the message. Unlike the operator's requests it is not retried, so it may fail.
         let before = self.locks.get(&self.key).await.ok().flatten();
-        let record = operator.resume(self.key.clone()).await?;
+        let record = operator.resume(self.key.clone()).await.map_err(change_error)?;
         let mut outcome = match (before.as_ref().and_then(LockRecord::pause), record.pause()) {
             (_, Some(later)) => RequestOutcome::done(format!("resumed, but since then {}", describe_pause(later))),
             (Some(pause), None) => {
@@ -336,7 +336,7 @@ impl ElectionRequestRunner {
 
         let before = self.locks.get(&self.key).await?;
         let result = tokio::select! { biased;
-            result = handoff => result?,
+            result = handoff => result.map_err(change_error)?,
             why = self.until_ignored() => return Ok(RequestOutcome::refused(ErrorKind::Refused, why).into()),
         };
         self.answer(result, before.as_ref().map(LockRecord::owner)).await

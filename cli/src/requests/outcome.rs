@@ -1,6 +1,6 @@
 //! The result of an operator's request, which the verbs, the HTTP API, the pages and `top` all render.
 
-use dynamo_elector::ErrorKind;
+use dynamo_elector::{Error, ErrorKind};
 use serde::Serialize;
 
 use crate::exit;
@@ -110,8 +110,31 @@ impl RequestOutcome {
             OutcomeKind::HolderGoesOn => "Stored",
             OutcomeKind::PartlyDone => "Partly done",
             OutcomeKind::Refused => "Refused",
-            OutcomeKind::Failed => "Failed",
+            OutcomeKind::Failed => "Unknown",
         };
         format!("{status}: {}", self.message)
+    }
+}
+
+/// Whether an operator's change may be in the table, although it has failed with `error`.
+///
+/// Even a denial proves nothing. It may answer the retry of a write whose response was lost, or a read after the write.
+pub(crate) fn may_have_been_applied(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Unavailable
+            | ErrorKind::Throttled
+            | ErrorKind::AccessDenied
+            | ErrorKind::Credentials
+            | ErrorKind::TableNotReady
+    )
+}
+
+/// The error of an operator's change. It says so if the change [may have been applied](may_have_been_applied).
+pub(crate) fn change_error(error: Error) -> anyhow::Error {
+    if may_have_been_applied(&error) {
+        anyhow::Error::new(error).context("it may have been done, in spite of this error")
+    } else {
+        error.into()
     }
 }

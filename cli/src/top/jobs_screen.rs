@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use dynamo_elector::ErrorKind;
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -13,9 +12,11 @@ use tokio::sync::watch;
 
 use super::marks;
 use super::navigation_keys::row_after_key;
-use crate::output::{escape, format_duration};
+use crate::output::{ErrorText, escape, format_duration};
 use crate::requests::job::{JobAction, SeenJob};
-use crate::requests::{OutcomeKind, RequestOutcome, RequestWait, default_operator_name};
+use crate::requests::{
+    OutcomeKind, RequestOutcome, RequestWait, change_error, default_operator_name, may_have_been_applied,
+};
 use crate::view::ElectionSnapshot;
 use crate::view::job::{JobView, RunView};
 use crate::view::schedules::TrackedSchedule;
@@ -95,10 +96,8 @@ impl JobsScreen {
         tokio::spawn(async move {
             let result = match action.send(&schedule, &job, &default_operator_name(), "", &seen).await {
                 Ok(mut request) => request.outcome(RequestWait::in_background(show.clone())).await,
-                Err(error) if error.kind() == ErrorKind::Refused => {
-                    Ok(RequestOutcome::new(OutcomeKind::Refused, error.to_string()))
-                }
-                Err(error) => Err(error.into()),
+                Err(error) if may_have_been_applied(&error) => Err(change_error(error)),
+                Err(error) => Ok(RequestOutcome::new(OutcomeKind::Refused, ErrorText::from(&error).message)),
             };
             show(result.unwrap_or_else(|error| RequestOutcome::failed(&error)));
         });

@@ -9,7 +9,7 @@
 //! | `delays MILLISECONDS` | each response is late by this time |
 //! | `hangs` | no request gets a response |
 //! | `fails STATUS CODE` | each request gets this error |
-//! | `loses-responses` | a write is applied, and then it and all further requests get the status 500 |
+//! | `loses-response NUMBER STATUS CODE` | the write with this number, from 1, is applied and gets the status 500. All further requests get this error |
 //! | `enforces POLICY` | the requests that this IAM policy does not allow are denied |
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
@@ -24,7 +24,7 @@ use dynamo_elector_rig::simulated::roles::Iam;
 enum Behaviour {
     Works,
     Fails { status: u16, code: String },
-    LosesResponses,
+    LosesResponse { writes_before: usize, then: Box<Self> },
     Enforces(Iam),
 }
 
@@ -37,7 +37,11 @@ impl Behaviour {
                 let (status, code) = rest.split_once(' ').expect(line);
                 Self::Fails { status: status.parse().expect(line), code: code.to_owned() }
             }
-            "loses-responses" => Self::LosesResponses,
+            "loses-response" => {
+                let (number, error) = rest.split_once(' ').expect(line);
+                let then = Box::new(Self::parse(&format!("fails {error}")));
+                Self::LosesResponse { writes_before: number.parse::<usize>().expect(line) - 1, then }
+            }
             "enforces" => Self::Enforces(Iam::new(&[rest.to_owned()])),
             _ => panic!("unknown behaviour: {line}"),
         }
@@ -46,7 +50,7 @@ impl Behaviour {
     /// The error that `request` gets without being applied.
     fn refusal(&self, request: &Request) -> Option<Response> {
         match self {
-            Self::Works | Self::LosesResponses => None,
+            Self::Works | Self::LosesResponse { .. } => None,
             Self::Fails { status, code } => Some(Response::error(*status, code)),
             Self::Enforces(iam) => {
                 let denial = iam.denies(request.operation()?, &request.json.to_string());
@@ -70,9 +74,15 @@ async fn respond(request: Request, engine: Embedded, behaviour: Arc<Mutex<Behavi
     let response = request.dispatch(engine).await;
 
     let mut behaviour = behaviour.lock().unwrap();
-    if is_write && response.status == 200 && matches!(*behaviour, Behaviour::LosesResponses) {
-        *behaviour = Behaviour::Fails { status: 500, code: "InternalServerError".to_owned() };
-        return Response::error(500, "InternalServerError");
+    if is_write
+        && response.status == 200
+        && let Behaviour::LosesResponse { writes_before, then } = &mut *behaviour
+    {
+        if *writes_before == 0 {
+            *behaviour = std::mem::replace(then, Behaviour::Works);
+            return Response::error(500, "InternalServerError");
+        }
+        *writes_before -= 1;
     }
     response
 }

@@ -14,7 +14,8 @@ use axum::response::Response;
 use dynamo_elector::LockRecord;
 use maud::{Html, html};
 
-use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, text_field};
+use super::form_error::FormError;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
 use super::layout::url_encode;
 use super::page_state::{ErrorPage, PageState};
 use crate::http::election::ServedElection;
@@ -246,12 +247,12 @@ fn term_id(election: &ElectionSnapshot) -> u64 {
 }
 
 /// Starts the form's action without waiting for its effect, because the next leader may need seconds to take over.
-pub(super) async fn act(pages: Arc<PageState>, form: SubmittedForm) -> Result<String, ErrorPage> {
+pub(super) async fn act(pages: Arc<PageState>, form: SubmittedForm) -> Result<String, FormError> {
     let action = find_action(form.fields.get("do"))?;
     let election = pages.election(&form.fields)?;
     let term: u64 = form.field("term")?;
     if action.depends_on_leader && !election.is_unreadable() && term != term_id(&election) {
-        return Err(outdated("the leader has changed since you were asked"));
+        return Err(FormError::outdated("the leader has changed since you were asked"));
     }
 
     match action.target {
@@ -262,7 +263,7 @@ pub(super) async fn act(pages: Arc<PageState>, form: SubmittedForm) -> Result<St
         ActionTarget::Process(process_action, _) => {
             let own = own_election(&pages, &form.fields)?;
             if form.field::<String>("take-out")? != own.take_out_id() {
-                return Err(outdated("this process has been taken out or restarted since you were asked"));
+                return Err(FormError::outdated("this process has been taken out or restarted since you were asked"));
             }
             process_actions::start(&own, process_action)?;
             // The parameter `asked` makes the page show a confirmation.
@@ -276,7 +277,7 @@ async fn instruct(
     action: &ElectionAction,
     name: &str,
     form: &SubmittedForm,
-) -> Result<(), ErrorPage> {
+) -> Result<(), FormError> {
     let fields = &form.fields;
     let change = ElectionChange::named(action.id, fields.get("to")).ok_or_else(forms::no_such_action)?;
     let by = fields.get("by").unwrap_or_default().trim().to_owned();
@@ -291,13 +292,11 @@ async fn instruct(
     {
         match (&change, record.pause()) {
             (ElectionChange::Resume, Some(pause)) => {
-                return Err(outdated(&format!(
-                    "another pause has begun since you were asked. {}",
-                    pause_sentence(pause)
-                )));
+                let why = format!("another pause has begun since you were asked. {}", pause_sentence(pause));
+                return Err(FormError::Outdated(why));
             }
             (ElectionChange::Pause, None) => {
-                return Err(outdated("somebody has paused and resumed it since you were asked"));
+                return Err(FormError::outdated("somebody has paused and resumed it since you were asked"));
             }
             _ => {}
         }
@@ -306,7 +305,7 @@ async fn instruct(
     let order = ElectionRequest { change, by, reason, term: Some(term), pause_count: Some(pause_count) };
     match pages.requests.instruct(&pages.view, name, order) {
         Ok(_) => Ok(()),
-        Err(TrackRequestError::Invalid(error)) => Err(ErrorPage::new(StatusCode::BAD_REQUEST, &error.message)),
+        Err(TrackRequestError::Invalid(error)) => Err(FormError::invalid(&error.message)),
         Err(TrackRequestError::Busy) => Err(unavailable("too many requests are in progress").into()),
     }
 }

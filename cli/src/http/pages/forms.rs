@@ -14,18 +14,17 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, post};
-use dynamo_elector::{Error, ErrorKind};
 use maud::{Html, html};
 use uuid::Uuid;
 
-use super::layout::{format_message, page_frame, time_ago};
+use super::form_error::FormError;
+use super::layout::{format_message, page_frame, time_ago, url_encode};
 use super::page_state::{ErrorPage, PageState, html_response};
-use super::sent_forms::SentForm;
+use super::sent_forms::FormState;
 use crate::http::authorization::check_host;
 use crate::http::listener::Peer;
 use crate::http::request::{KeptInHistory, QueryParams};
 use crate::requests::{TrackRequestError, TrackedRequest};
-use crate::view::ReadFailure;
 
 const MAX_FORM_BYTES: usize = 4 * 1024;
 /// How long a browser may take to send the body of a form.
@@ -160,6 +159,8 @@ fn api_token_field() -> Html {
 pub(super) struct SubmittedForm {
     pub(super) id: Uuid,
     pub(super) fields: QueryParams,
+    /// Whether an earlier copy of this form has had an unknown result.
+    pub(super) may_have_acted: bool,
 }
 
 impl SubmittedForm {
@@ -182,13 +183,18 @@ impl SubmittedForm {
 /// result. After an error the same form can be sent again, so that must be harmless.
 pub(super) fn receiver<F>(act: fn(Arc<PageState>, SubmittedForm) -> F) -> MethodRouter<Arc<PageState>>
 where
-    F: Future<Output = Result<String, ErrorPage>> + Send + 'static,
+    F: Future<Output = Result<String, FormError>> + Send + 'static,
 {
     post(
         move |State(pages): State<Arc<PageState>>, Extension(peer): Extension<Peer>, headers: HeaderMap, body: Body| async move {
-            let form = read_submitted(&pages, peer, &headers, body).await?;
+            let fields = read_fields(peer, &headers, body).await?;
+            if let Err(error) = pages.authorizer.check_token(fields.get("token")).await {
+                let way_out = html! { @if pages.authorizer.has_token() { (form_to_send_again(&fields)) } };
+                return Err(ErrorPage::from(error).with_way_out(way_out));
+            }
+
             // The action has its own task, because a browser drops its first request when the user clicks again.
-            match tokio::spawn(act_once(pages, form, act)).await {
+            match tokio::spawn(act_once(pages, fields, act)).await {
                 Ok(result) => result.map(|page| Redirect::to(&page)).map_err(ErrorPage::without_retry),
                 Err(_) => Err(ErrorPage::new(StatusCode::INTERNAL_SERVER_ERROR, "the result of the form is unknown")),
             }
@@ -198,23 +204,59 @@ where
 
 async fn act_once<F>(
     pages: Arc<PageState>,
-    form: SubmittedForm,
+    fields: QueryParams,
     act: fn(Arc<PageState>, SubmittedForm) -> F,
 ) -> Result<String, ErrorPage>
 where
-    F: Future<Output = Result<String, ErrorPage>>,
+    F: Future<Output = Result<String, FormError>>,
 {
-    let mut sent = pages.sent_forms.slot(form.id).lock_owned().await;
+    let id = fields.get("form").and_then(|id| id.parse().ok()).ok_or_else(incomplete)?;
+    let mut state = pages.sent_forms.slot(id).lock_owned().await;
+    let may_have_acted = matches!(*state, FormState::MayHaveActed);
+    let form = SubmittedForm { id, fields, may_have_acted };
     let content = form.content();
-    match &*sent {
-        Some(first) if first.content == content => Ok(repeated_page(&first.page)),
-        Some(_) => Err(outdated("this form has been sent before, with other values")),
-        None => {
-            let page = act(pages, form).await?;
-            *sent = Some(SentForm { content, page: page.clone() });
+    let send_again = form_to_send_again(&form.fields);
+    let open_again = link_to_new_form(&form.fields);
+
+    if let FormState::HasActed { content: first_content, page } = &*state {
+        if *first_content == content {
+            return Ok(repeated_page(page));
+        }
+        let error = FormError::outdated("this form has been sent before, with other values");
+        return Err(error.into_page(false).with_way_out(open_again));
+    }
+
+    match act(pages, form).await {
+        Ok(page) => {
+            *state = FormState::HasActed { content, page: page.clone() };
             Ok(page)
         }
+        Err(error @ FormError::Unknown(_)) => {
+            *state = FormState::MayHaveActed;
+            Err(error.into_page(may_have_acted).with_way_out(send_again))
+        }
+        Err(error) => Err(error.into_page(may_have_acted).with_way_out(open_again)),
     }
+}
+
+/// Lets a browser without JavaScript send the same form again. With JavaScript, an error appears in the form itself.
+fn form_to_send_again(fields: &QueryParams) -> Html {
+    html! {
+        form.confirm method="post" {
+            @for name in fields.names().filter(|name| *name != "token") {
+                (hidden_field(name, fields.get(name).unwrap_or_default()))
+            }
+            (api_token_field())
+            button { "Send the form again" }
+        }
+    }
+}
+
+/// Leads to a new form for the same action. Forms are sent to the path that shows them.
+fn link_to_new_form(fields: &QueryParams) -> Html {
+    let parameter = |name| Some(format!("{name}={}", url_encode(fields.get(name)?)));
+    let query: Vec<_> = ["do", "name", "job", "shard"].into_iter().filter_map(parameter).collect();
+    html! { p { a href={ "?" (query.join("&")) } { "Open the form again" } } }
 }
 
 /// The address of the `page` that shows a stored request.
@@ -227,26 +269,6 @@ pub(super) fn repeated_page(page: &str) -> String {
     format!("{page}&form=repeated")
 }
 
-/// The refusal of a form whose subject has changed since the form was shown.
-pub(super) fn outdated(why: &str) -> ErrorPage {
-    ErrorPage::new(StatusCode::CONFLICT, &format!("{why}. Nothing was done. Open the form again"))
-}
-
-/// The page for an error of the write that a form has asked for.
-pub(super) fn write_error(error: &Error) -> ErrorPage {
-    let message = ReadFailure::from(error).to_string();
-    match error.kind() {
-        ErrorKind::Refused => outdated(&message),
-        ErrorKind::InvalidInput => ErrorPage::new(StatusCode::BAD_REQUEST, &message),
-        ErrorKind::Held => ErrorPage::new(StatusCode::CONFLICT, &message),
-        ErrorKind::AccessDenied => ErrorPage::new(StatusCode::BAD_GATEWAY, &format!("{message}. Nothing was done")),
-        _ => {
-            let message = format!("{message}. It may have been done. Sending this form again does not do it twice");
-            ErrorPage::new(StatusCode::BAD_GATEWAY, &message)
-        }
-    }
-}
-
 pub(super) fn no_such_action() -> ErrorPage {
     ErrorPage::new(StatusCode::NOT_FOUND, "there is no such action")
 }
@@ -255,13 +277,8 @@ fn incomplete() -> ErrorPage {
     ErrorPage::new(StatusCode::BAD_REQUEST, "the form is incomplete. Nothing was done. Open the form again")
 }
 
-/// Reads a submitted form, and rejects cross-site requests and a wrong API token.
-async fn read_submitted(
-    pages: &PageState,
-    peer: Peer,
-    headers: &HeaderMap,
-    body: Body,
-) -> Result<SubmittedForm, ErrorPage> {
+/// Reads the fields of a submitted form, and rejects cross-site requests.
+async fn read_fields(peer: Peer, headers: &HeaderMap, body: Body) -> Result<QueryParams, ErrorPage> {
     if matches!(peer, Peer::Network) {
         check_host(headers)?;
     }
@@ -272,11 +289,7 @@ async fn read_submitted(
     let Ok(Ok(body)) = tokio::time::timeout(FORM_TIMEOUT, to_bytes(body, MAX_FORM_BYTES)).await else {
         return Err(incomplete());
     };
-    let fields = QueryParams::parse(&body);
-    pages.authorizer.check_token(fields.get("token")).await?;
-
-    let id = fields.get("form").and_then(|id| id.parse().ok()).ok_or_else(incomplete)?;
-    Ok(SubmittedForm { id, fields })
+    Ok(QueryParams::parse(&body))
 }
 
 /// Whether a page of this server has sent the request. The browser sets the headers `Sec-Fetch-Site` and `Origin`, and

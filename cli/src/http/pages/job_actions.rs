@@ -9,6 +9,7 @@ use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::JobStatus;
 use maud::{Html, html};
 
+use super::form_error::FormError;
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
 use super::layout::{time_ago, url_encode};
 use super::page_state::{ErrorPage, PageState};
@@ -138,7 +139,7 @@ fn facts(job: &JobStatus) -> Html {
     }
 }
 
-pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, ErrorPage> {
+pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, FormError> {
     let fields = &submitted.fields;
     let form = requested_form(fields)?;
     let job = fields.get("job").ok_or_else(no_such_job)?;
@@ -159,7 +160,7 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         Err(error) if form.action == JobAction::Trigger && error.kind() == ErrorKind::Refused => {
             return Ok(forms::repeated_page(&link(&election.name, job)));
         }
-        Err(error) => return Err(forms::write_error(&error)),
+        Err(error) => return Err(FormError::of_write(&error)),
     };
 
     let subject = RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title) };

@@ -78,6 +78,8 @@ pub(super) struct ErrorPage {
     headline: String,
     /// Whether the error can end by itself, so that the browser requests the page again.
     is_retried: bool,
+    /// What the user can do next.
+    way_out: Option<Html>,
 }
 
 impl From<ApiError> for ErrorPage {
@@ -93,7 +95,7 @@ impl ErrorPage {
         if let Some(first_letter) = headline.get_mut(..1) {
             first_letter.make_ascii_uppercase();
         }
-        Self { status, headline, is_retried: false }
+        Self { status, headline, is_retried: false, way_out: None }
     }
 
     /// For something that may still be created.
@@ -106,6 +108,10 @@ impl ErrorPage {
         Self { is_retried: true, ..Self::new(StatusCode::BAD_GATEWAY, &message) }
     }
 
+    pub(super) fn with_way_out(self, way_out: Html) -> Self {
+        Self { way_out: Some(way_out), ..self }
+    }
+
     /// For the response to a submitted form, which the browser must not request again.
     pub(super) fn without_retry(self) -> Self {
         Self { is_retried: false, ..self }
@@ -116,6 +122,7 @@ impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
         let content = html! {
             h1 { (format_message(&self.headline)) }
+            @if let Some(way_out) = &self.way_out { (way_out) }
             @if self.is_retried { p.muted data-retry { "This page tries again by itself." (layout::reload_without_script()) } }
             p { a href="./" { "All elections" } }
         };

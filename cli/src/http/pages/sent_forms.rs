@@ -12,14 +12,21 @@ use uuid::Uuid;
 /// How many forms are remembered. Only forms with the right API token count.
 const CAPACITY: usize = 10_000;
 
-/// `None` until the form has acted. The mutex is held while it acts, so that a second copy waits for the result.
-pub(super) type FormSlot = Arc<tokio::sync::Mutex<Option<SentForm>>>;
+/// The mutex is held while the form acts, so that a second copy waits for the result.
+pub(super) type FormSlot = Arc<tokio::sync::Mutex<FormState>>;
 
-pub(super) struct SentForm {
-    /// A hash of the form's fields.
-    pub(super) content: u64,
-    /// The address of the page that shows the result.
-    pub(super) page: String,
+#[derive(Default)]
+pub(super) enum FormState {
+    #[default]
+    HasNotActed,
+    /// The form's write has failed, and may have been applied.
+    MayHaveActed,
+    HasActed {
+        /// A hash of the form's fields.
+        content: u64,
+        /// The address of the page that shows the result.
+        page: String,
+    },
 }
 
 #[derive(Default)]

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use dynamo_elector::shards::{ShardAdmin, ShardState};
 use maud::{Html, html};
 
-use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, outdated, write_error};
+use super::form_error::FormError;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field};
 use super::layout::url_encode;
 use super::page_state::{ErrorPage, PageState};
 use super::shard_facts::{CheckpointFacts, shard_facts};
 use crate::http::request::QueryParams;
-use crate::requests::RequestSubject;
 use crate::requests::shards::GroupChange;
+use crate::requests::{OutcomeKind, RequestOutcome, RequestSubject};
 use crate::view::groups::{Group, Shard};
 use crate::view::{Patience, read_once};
 
@@ -199,22 +199,36 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
     Ok(page.render(&pages))
 }
 
-pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, ErrorPage> {
+pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Result<String, FormError> {
     let form = requested_form(&submitted.fields)?;
     let name = submitted.fields.get("name").unwrap_or_default();
     let shard = submitted.fields.get("shard");
     let admin = pages.group_admin(name)?.as_of(submitted.field("revision")?);
 
     let change = requested_change(form.action, &admin, &submitted).await?;
-    let request = change.clone().store(&admin, name).await.map_err(|error| write_error(&error))?;
+    let request = change.clone().store(&admin, name).await.map_err(|error| FormError::of_write(&error))?;
 
     let title = match shard {
         Some(shard) => format!("{} (shard {shard}), requested", form.title),
         None => format!("{}, requested", form.title),
     };
     let subject = RequestSubject::Group { title, change };
-    let tracked = pages.requests.follow(name, subject, |wait| request.outcome(pages.view.locks.clone(), wait));
+    let locks = pages.view.locks.clone();
+    let may_have_acted = submitted.may_have_acted;
+    let tracked = pages.requests.follow(name, subject, |wait| async move {
+        let outcome = request.outcome(locks, wait).await?;
+        Ok(if may_have_acted { outcome_of_second_copy(outcome) } else { outcome })
+    });
     Ok(forms::result_page(link(name, shard), &tracked))
+}
+
+/// The map does not say who has paused a shard. So if the first copy of a form may have acted, an earlier pause may be
+/// the operator's own.
+fn outcome_of_second_copy(outcome: RequestOutcome) -> RequestOutcome {
+    if outcome.status != OutcomeKind::AlreadyPaused {
+        return outcome;
+    }
+    RequestOutcome::new(OutcomeKind::Done, format!("{}, perhaps by the first copy of this form", outcome.message))
 }
 
 /// The change that a form asks for. Fails if the checkpoint is no longer the one that the form has shown.
@@ -222,7 +236,7 @@ async fn requested_change(
     action: ShardAction,
     admin: &ShardAdmin,
     form: &SubmittedForm,
-) -> Result<GroupChange, ErrorPage> {
+) -> Result<GroupChange, FormError> {
     Ok(match action {
         ShardAction::Pause => GroupChange::Pause(chosen_shards(admin, form).await?),
         ShardAction::Resume => GroupChange::Resume(chosen_shards(admin, form).await?),
@@ -235,8 +249,7 @@ async fn requested_change(
         }
         ShardAction::SetCount => {
             let Some(count) = form.fields.get("count").and_then(|count| count.trim().parse().ok()) else {
-                let message = "the form has no whole number of shards. Nothing was done";
-                return Err(ErrorPage::new(StatusCode::BAD_REQUEST, message));
+                return Err(FormError::invalid("the form has no whole number of shards"));
             };
             GroupChange::SetCount(count)
         }
@@ -244,19 +257,19 @@ async fn requested_change(
 }
 
 /// The form's shard, or else all shards of the group.
-async fn chosen_shards(admin: &ShardAdmin, form: &SubmittedForm) -> Result<Vec<String>, ErrorPage> {
+async fn chosen_shards(admin: &ShardAdmin, form: &SubmittedForm) -> Result<Vec<String>, FormError> {
     if let Some(shard) = form.fields.get("shard") {
         return Ok(vec![shard.to_owned()]);
     }
-    let map = admin.map().await.map_err(|error| write_error(&error))?;
+    let map = admin.map().await.map_err(|error| FormError::of_read(&error))?;
     Ok(map.shards().filter(|shard| shard.state != ShardState::Removing).map(|shard| shard.name).collect())
 }
 
-async fn shard_with_seen_checkpoint(admin: &ShardAdmin, form: &SubmittedForm) -> Result<String, ErrorPage> {
+async fn shard_with_seen_checkpoint(admin: &ShardAdmin, form: &SubmittedForm) -> Result<String, FormError> {
     let shard: String = form.field("shard")?;
-    let checkpoint = CheckpointFacts::read(admin, &shard).await.map_err(|error| write_error(&error))?;
+    let checkpoint = CheckpointFacts::read(admin, &shard).await.map_err(|error| FormError::of_read(&error))?;
     if checkpoint.version() != form.field::<String>("checkpoint")? {
-        return Err(outdated("the checkpoint has changed since you were asked"));
+        return Err(FormError::outdated("the checkpoint has changed since you were asked"));
     }
     Ok(shard)
 }
