@@ -152,6 +152,28 @@ impl<'a> JobView<'a> {
         }
     }
 
+    /// How many runs in a row have not succeeded, without those that an operator has cancelled.
+    ///
+    /// The record counts those too, and keeps only its last runs. So the count can be too high, if the series is longer
+    /// than that and has a real failure.
+    pub(crate) fn failures(self) -> u32 {
+        let job = self.status;
+        let unsuccessful = job.past.iter().rev().filter(|run| run.state != RunState::Succeeded);
+        let series: Vec<_> = unsuccessful.take(job.failures as usize).collect();
+        let cancelled = series.iter().filter(|run| is_cancelled_by_operator(run)).count();
+
+        if cancelled > 0 && cancelled == series.len() && !self.has_failed_since_last_success() {
+            return 0;
+        }
+        job.failures.saturating_sub(u32::try_from(cancelled).unwrap_or_default())
+    }
+
+    fn has_failed_since_last_success(self) -> bool {
+        let Some(failure) = &self.status.last_failed_run else { return false };
+        // The time of a failure is rounded down to a second.
+        self.status.last_success.is_none_or(|success| failure.ended + Duration::from_secs(1) > success)
+    }
+
     pub(crate) fn health(self) -> JobHealth {
         match self.status {
             _ if self.is_unknown => JobHealth::Unknown,
@@ -162,7 +184,7 @@ impl<'a> JobView<'a> {
             job if job.is_removed => JobHealth::Removed,
             job if job.ahead_until.is_some() => JobHealth::Stalled,
             _ if self.overdue().is_some() => JobHealth::Overdue,
-            job if job.failures > 0 => JobHealth::Failing,
+            _ if self.failures() > 0 => JobHealth::Failing,
             job if job.is_behind => JobHealth::Behind,
             _ => JobHealth::Healthy,
         }
@@ -256,17 +278,20 @@ impl<'a> JobView<'a> {
         if text.is_empty() { None } else { Some(text) }
     }
 
-    /// Why the last run that has ended was cancelled, if it was, and if that is why the job counts as failing.
-    fn cancellation(self) -> Option<&'a str> {
+    /// The last run that has ended, if it was cancelled.
+    fn cancelled_run(self) -> Option<RunView<'a>> {
         let last_ended = self.runs().find(|run| run.status.ended.is_some() && run.status.attempts > 0)?;
-        if last_ended.state == RunState::Cancelled && self.status.failures > 0 { last_ended.reason } else { None }
+        if last_ended.state == RunState::Cancelled && self.status.failures > 0 { Some(last_ended) } else { None }
     }
 
     /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
     pub(super) fn problem(self) -> String {
         let name = &self.status.name;
         let has_only_cancelled_runs = self.health() == JobHealth::Failing && self.status.last_failure.is_none();
-        if has_only_cancelled_runs && let Some(why) = self.cancellation() {
+        if has_only_cancelled_runs
+            && let Some(RunView { status, reason: Some(why), .. }) = self.cancelled_run()
+            && !is_cancelled_by_operator(status)
+        {
             return format!("the last run of {name} was stopped: {why}");
         }
 
@@ -345,9 +370,11 @@ impl<'a> JobView<'a> {
             details.push(format!("{} triggered", job.triggers_left));
         }
 
-        details.extend(self.cancellation().map(|why| format!("the last run was stopped: {why}")));
-        if job.failures > 1 {
-            details.push(format!("{} failures in a row", job.failures));
+        if let Some(RunView { reason: Some(why), .. }) = self.cancelled_run() {
+            details.push(format!("the last run was stopped: {why}"));
+        }
+        if self.failures() > 1 {
+            details.push(format!("{} failures in a row", self.failures()));
         }
         details.extend(job.last_failure.clone());
         details
@@ -387,6 +414,11 @@ impl RunView<'_> {
     pub(crate) fn has_failed(self) -> bool {
         matches!(self.state, RunState::Failed | RunState::Interrupted)
     }
+}
+
+/// A run that a newer run has replaced is cancelled too, but has no reason.
+fn is_cancelled_by_operator(run: &RunStatus) -> bool {
+    run.state == RunState::Cancelled && run.reason.is_some()
 }
 
 /// The time that has passed since `time`. Zero if `time` is in the future.

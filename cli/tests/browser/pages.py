@@ -210,7 +210,7 @@ def check_jobs(browser: Browser, fleet: Fleet, ui: str, cron: str) -> dict[str, 
     shows(one, "[id^=request-]", "Done: paused")
     fleet.kill("cron-a")
     fill_in(browser, one, "resume", token=TOKEN)
-    shows(every, "p.problem", "tick is overdue", "bill is failing", "export was stopped", "retire nightly")
+    shows(every, "p.problem", "tick is overdue", "bill is failing", "retire nightly")
     shows(every, "#job-tick", "overdue by", "no leader")
     shows(every, "#job-export", "interrupted")
     shows(one, "#facts", "Runs1")  # the wrong token has triggered none

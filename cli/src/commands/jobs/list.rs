@@ -196,7 +196,7 @@ impl<'a> JobJson<'a> {
             }),
             running: job.open.iter().map(|run| RunJson::open(run, last_ended_term)).collect(),
             ended: job.past.iter().map(RunJson::new).collect(),
-            failures_in_a_row: job.failures,
+            failures_in_a_row: view.failures(),
             runs: job.runs,
             missed: job.missed,
             overdue_ms: view.overdue().map(millis),
