@@ -9,6 +9,7 @@ pub(super) fn replace_library_phrases(message: &str) -> String {
             "add --fence-record to --lease-format java",
         ),
         ("fencing_tokens(FencingTokens::FenceRecord)", "--fence-record"),
+        ("then repair the group", "then run `shards NAME repair`"),
         ("Repair::above", "--above"),
         ("Repair::newer_format", "--newer-format"),
         (

@@ -114,7 +114,7 @@ impl ElectionRequest {
         wait: RequestWait,
     ) -> anyhow::Result<OutcomeWithRecord> {
         let pause_id = Uuid::new_v4().simple().to_string();
-        let mut operator = locks.operator(&self.by).wait(wait.limit).pause_id(&pause_id);
+        let mut operator = locks.operator(self.by.trim()).wait(wait.limit).pause_id(&pause_id);
         if let Some(reason) = &self.reason {
             operator = operator.reason(reason);
         }

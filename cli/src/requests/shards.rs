@@ -103,12 +103,22 @@ impl GroupRequest {
             }
             GroupChange::Add(_) => Ok(RequestOutcome::done("added")),
             GroupChange::Resume(_) => Ok(RequestOutcome::done("resumed")),
-            GroupChange::SetCheckpoint { .. } => Ok(RequestOutcome::done("the checkpoint is set")),
-            GroupChange::DeleteCheckpoint { .. } => Ok(RequestOutcome::done("the checkpoint is deleted")),
+            GroupChange::SetCheckpoint { shard, .. } => Ok(self.checkpoint_outcome(shard, "set").await),
+            GroupChange::DeleteCheckpoint { shard } => Ok(self.checkpoint_outcome(shard, "deleted").await),
             GroupChange::SetCount(_) => Ok(RequestOutcome::done("start members with the new count")),
             GroupChange::Undrain { .. } => Ok(RequestOutcome::done("the member takes shards again")),
             GroupChange::Repair => Ok(RequestOutcome::done("repaired")),
         }
+    }
+
+    /// A shard can have a checkpoint before it is added and after it is removed. But its name may also be mistyped.
+    async fn checkpoint_outcome(&self, shard: &str, changed: &str) -> RequestOutcome {
+        // This read only serves the message, so it may fail.
+        let is_unknown_shard = self.admin.map().await.is_ok_and(|map| map.shard(shard).is_none());
+        if is_unknown_shard {
+            return RequestOutcome::done(format!("the checkpoint is {changed}, but the group has no shard {shard:?}"));
+        }
+        RequestOutcome::done(format!("the checkpoint is {changed}"))
     }
 
     /// Keeps a script from resuming shards that it has not paused.

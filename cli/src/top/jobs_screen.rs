@@ -18,7 +18,7 @@ use crate::requests::{
     OutcomeKind, RequestOutcome, RequestWait, change_error, default_operator_name, may_have_been_applied,
 };
 use crate::view::ElectionSnapshot;
-use crate::view::job::{JobView, RunView};
+use crate::view::job::{JobView, RunView, backfill_advice};
 use crate::view::schedules::TrackedSchedule;
 
 /// The height of the details pane below the table.
@@ -128,7 +128,7 @@ impl JobsScreen {
         frame.render_stateful_widget(table, table_area, &mut TableState::new().with_selected(Some(selected_row)));
 
         if let Some(job) = jobs.get(selected_row) {
-            draw_details(frame, *job, details_area);
+            draw_details(frame, &self.election.name, *job, details_area);
         }
         frame.render_widget(self.footer(), footer_area);
     }
@@ -160,13 +160,13 @@ fn cells(job: JobView<'_>) -> impl Iterator<Item = Line<'static>> + use<> {
     [name, job.next().into(), job.last_run().into(), escape(&job.report()).into()].into_iter()
 }
 
-fn draw_details(frame: &mut Frame<'_>, job: JobView<'_>, area: Rect) {
+fn draw_details(frame: &mut Frame<'_>, election: &str, job: JobView<'_>, area: Rect) {
     let status = job.status;
     let counts = format!("{}; runs: {}, missed: {}", status.timetable, status.runs, status.missed);
     let summary = format!("{counts}; last success: {}", job.last_success());
 
     let mut lines = Vec::new();
-    for text in [summary, job.report()] {
+    for text in [summary, job.report(), backfill_advice(election, status).unwrap_or_default()] {
         if !text.is_empty() {
             lines.push(Line::from(format!(" {}", escape(&text))));
         }

@@ -9,6 +9,7 @@ pub(super) fn symbol(mark: Mark) -> Span<'static> {
     match mark {
         Mark::Problem => "▲".red().bold(),
         Mark::Unknown => "?".red().bold(),
+        Mark::Warning => "△".yellow().bold(),
         Mark::Paused => "‖".yellow().bold(),
         Mark::Healthy => "●".green(),
         Mark::Idle => "○".dim(),

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::liveness::{Liveness, RecordRead, WatchPolicy};
 use super::mark::Mark;
-use super::problem::Problem;
 use super::read_progress::{Patience, ReadFailure, ReadProgress};
 pub(crate) use group::{Group, Member, Shard};
 
@@ -70,7 +69,7 @@ impl TrackedGroup {
                 return Ok(group);
             }
         }
-        group.problems.push(Problem::new("No heartbeat of a member was seen, so all may be dead"));
+        group.doubt_members();
         Ok(group)
     }
 

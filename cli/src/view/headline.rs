@@ -4,8 +4,9 @@ use super::groups::{GroupReadResult, problem};
 use super::snapshot::{ElectionSnapshot, ElectionState};
 
 pub(crate) fn headline(all: &[ElectionSnapshot], groups: &[(String, GroupReadResult)]) -> String {
-    let (locks, elections): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| snapshot.is_lock);
-    if let Some(headline) = trouble_headline(&elections, &locks, groups) {
+    let (damaged, others): (Vec<_>, Vec<_>) = all.iter().partition(|snapshot| snapshot.is_of_unknown_kind());
+    let (locks, elections): (Vec<_>, Vec<_>) = others.into_iter().partition(|snapshot| snapshot.is_lock);
+    if let Some(headline) = trouble_headline(&elections, &locks, &damaged, groups) {
         return headline;
     }
 
@@ -22,6 +23,7 @@ pub(crate) fn headline(all: &[ElectionSnapshot], groups: &[(String, GroupReadRes
 fn trouble_headline(
     elections: &[&ElectionSnapshot],
     locks: &[&ElectionSnapshot],
+    damaged: &[&ElectionSnapshot],
     groups: &[(String, GroupReadResult)],
 ) -> Option<String> {
     let bad_elections = names(elections, ElectionSnapshot::needs_attention);
@@ -30,22 +32,24 @@ fn trouble_headline(
     let bad_groups: Vec<_> =
         groups.iter().filter(|(_, group)| problem(group).is_some()).map(|(name, _)| name).collect();
 
-    let headline = match (&bad_elections[..], &bad_locks[..], &bad_schedules[..], &bad_groups[..]) {
-        ([], [], [], []) => return None,
-        ([name], [], [], []) if elections.len() == 1 => format!("{name} needs attention"),
-        (names, [], [], []) => {
+    let headline = match (&bad_elections[..], &bad_locks[..], &bad_schedules[..], &bad_groups[..], damaged) {
+        ([], [], [], [], []) => return None,
+        ([name], [], [], [], []) if elections.len() == 1 => format!("{name} needs attention"),
+        ([], [], [], [], [record]) => format!("The record {} is damaged", record.name),
+        (names, [], [], [], []) => {
             let verb = if names.len() == 1 { "needs" } else { "need" };
             format!("{} of {} elections {verb} attention", names.len(), elections.len())
         }
-        ([], [name], [], []) => format!("The lock {name} needs attention"),
-        ([], [], [name], []) => format!("Jobs of {name} need attention"),
-        ([], [], [], [name]) => format!("The shards of {name} need attention"),
+        ([], [name], [], [], []) => format!("The lock {name} needs attention"),
+        ([], [], [name], [], []) => format!("Jobs of {name} need attention"),
+        ([], [], [], [name], []) => format!("The shards of {name} need attention"),
         _ => {
             let counts = [
                 (bad_elections.len(), "election"),
                 (bad_locks.len(), "lock"),
                 (bad_schedules.len(), "crontab"),
                 (bad_groups.len(), "shard group"),
+                (damaged.len(), "damaged record"),
             ];
             let mut parts: Vec<_> =
                 counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)).collect();

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
 
 use super::mark::Mark;
-use crate::output::{ago, format_duration, time_until};
+use crate::output::{ago, format_duration, shell_quote, time_until};
 
 /// A job is overdue when it has been due for longer than this.
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
@@ -122,6 +122,10 @@ impl<'a> JobView<'a> {
         self.status.open.iter().any(|run| Some(run.started) > self.status.next)
     }
 
+    pub(super) fn waits_for_retry(self) -> bool {
+        self.status.open.iter().any(|run| run.state == RunState::Retrying)
+    }
+
     fn is_due(self) -> bool {
         self.status.next.is_some_and(|next| until(next).is_zero())
     }
@@ -200,6 +204,7 @@ impl<'a> JobView<'a> {
             _ if self.is_election_paused() => Mark::Paused,
             _ if self.has_no_leader => Mark::Idle,
             _ if self.is_leader_unknown => Mark::Unknown,
+            _ if self.waits_for_retry() => Mark::Warning,
             _ => Mark::Healthy,
         }
     }
@@ -370,6 +375,9 @@ impl<'a> JobView<'a> {
             details.push(format!("{} triggered", job.triggers_left));
         }
 
+        if self.waits_for_retry() {
+            details.push("waits for a retry".to_owned());
+        }
         if let Some(RunView { reason: Some(why), .. }) = self.cancelled_run() {
             details.push(format!("the last run was stopped: {why}"));
         }
@@ -414,6 +422,15 @@ impl RunView<'_> {
     pub(crate) fn has_failed(self) -> bool {
         matches!(self.state, RunState::Failed | RunState::Interrupted)
     }
+}
+
+/// Says how to end the backfill of a job. `None` if it has none.
+pub(crate) fn backfill_advice(election: &str, job: &JobStatus) -> Option<String> {
+    if job.backfill_left == 0 {
+        return None;
+    }
+    let command = format!("jobs {} cancel-backfill {}", shell_quote(election), shell_quote(&job.name));
+    Some(format!("Stopping a run does not end the backfill. To end it, run `{command}`"))
 }
 
 /// A run that a newer run has replaced is cancelled too, but has no reason.

@@ -4,6 +4,8 @@
 pub(crate) enum Mark {
     Problem,
     Unknown,
+    /// An attempt has failed, and will be retried. That needs no operator yet.
+    Warning,
     Paused,
     /// Only for work that is known to run, or to start when it is due.
     Healthy,

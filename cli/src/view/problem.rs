@@ -46,3 +46,12 @@ pub(crate) fn unlock_command(name: &str, owner: &str, fencing_token: Option<u64>
         None => format!("unlock {} --holder={}", shell_quote(name), shell_quote(owner)),
     }
 }
+
+/// The advice for a damaged record, which may also be an item of another program.
+pub(crate) fn repair_advice(name: &str) -> String {
+    format!(
+        "If it is a lock or an election, stop the process that may hold it. Then run `repair {} --above TOKEN`, with the \
+         largest fencing token that was ever given out.",
+        shell_quote(name)
+    )
+}

@@ -71,7 +71,7 @@ pub(crate) struct ReadFailure {
     pub(super) at: Instant,
     /// `None` if the read got no response in time.
     pub(super) message: Option<String>,
-    pub(super) is_record_damaged: bool,
+    pub(crate) is_record_damaged: bool,
 }
 
 impl ReadFailure {

@@ -227,6 +227,10 @@ impl JobsSnapshot {
         if paused > 0 {
             counts = format!("{counts}, {paused} paused");
         }
+        let retrying = jobs.iter().filter(|job| job.health() == JobHealth::Healthy && job.waits_for_retry()).count();
+        if retrying > 0 {
+            counts = format!("{counts}, {retrying} retrying");
+        }
 
         let troubled: Vec<_> = jobs.into_iter().filter(|job| job.health().is_trouble()).collect();
         if troubled.is_empty() {

@@ -24,6 +24,16 @@ const MAX_TERMS: usize = 50;
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let election = pages.fresh_election(&query).await?;
+    let events = format!("events?name={}", url_encode(&election.name));
+    if election.is_of_unknown_kind() {
+        let content = html! {
+            h1 { (status_icon(election.mark())) (election.name) }
+            @for problem in &election.problems { (problem_box(problem)) }
+        };
+        let title = format!("{} needs attention", election.name);
+        return Ok(html_response(page_frame(&title, Some(&events), &pages.view.title, &content)));
+    }
+
     let requests = pages.requests.recent_for_election(&election.name);
     let mut terms = pages.view.terms(&election.name);
     terms.truncate(MAX_TERMS);
@@ -61,7 +71,6 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     } else {
         format!("{} needs attention", election.name)
     };
-    let events = format!("events?name={}", url_encode(&election.name));
     Ok(html_response(page_frame(&title, Some(&events), &pages.view.title, &content)))
 }
 

@@ -15,15 +15,19 @@ use dynamo_elector::LockRecord;
 use maud::{Html, html};
 
 use super::form_error::FormError;
-use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
-use super::layout::url_encode;
+use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field};
+use super::layout::{format_message, url_encode};
 use super::page_state::{ErrorPage, PageState};
 use crate::http::election::ServedElection;
 use crate::http::process_actions::{self, ProcessAction};
 use crate::http::request::{QueryParams, unavailable};
 use crate::requests::{ElectionChange, ElectionRequest, TrackRequestError};
 use crate::view::ElectionSnapshot;
+use crate::view::problem::repair_advice;
 use crate::view::record::pause_sentence;
+
+/// The library's limit for each text of an instruction.
+const MAX_TEXT_BYTES: usize = 256;
 
 struct ElectionAction {
     /// Identifies the action in the parameter `do` of URLs and forms.
@@ -155,7 +159,7 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
     let (pause, own_fields) = match action.target {
         ActionTarget::Election => {
             let election = pages.fresh_election(&query).await?;
-            let record = pages.view.read_record(&election.name).await.map_err(|error| ErrorPage::unreadable(&error))?;
+            let record = read_record(&pages, &election.name).await?;
             let pause = record.as_ref().and_then(LockRecord::pause).map(pause_sentence);
             (pause, election_fields(&pages, action, &election, record.as_ref()))
         }
@@ -190,6 +194,13 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
     Ok(FormPage { title, effect, facts, path: "operate", fields, button, back: link(&election) }.render(&pages))
 }
 
+async fn read_record(pages: &PageState, name: &str) -> Result<Option<LockRecord>, ErrorPage> {
+    pages.view.read_record(name).await.map_err(|failure| {
+        let advice = html! { @if failure.is_record_damaged { p { (format_message(&repair_advice(name))) } } };
+        ErrorPage::unreadable(&failure).with_way_out(advice)
+    })
+}
+
 /// The fields of an action on the whole election. `record` is the record whose pause the form shows.
 fn election_fields(
     pages: &PageState,
@@ -201,8 +212,18 @@ fn election_fields(
     html! {
         (hidden_field("pauses", record.map_or(0, LockRecord::pause_count)))
         @if action.id == "transfer" { (next_leader_field(pages, &election.name, leader)) }
-        (text_field("by", "Your name", "username", true))
-        @if action.id != "resume" { (text_field("reason", "Reason, for everybody to see", "off", false)) }
+        (instruction_field("by", "Your name", "username", true))
+        @if action.id != "resume" { (instruction_field("reason", "Reason, for everybody to see", "off", false)) }
+        p.muted { "A text has at most " (MAX_TEXT_BYTES) " bytes. Characters such as é and € take two or more." }
+    }
+}
+
+/// A field for a text of an instruction. The page's script checks its length, because `maxlength` can't count bytes.
+fn instruction_field(name: &str, label: &str, autocomplete: &str, is_required: bool) -> Html {
+    html! {
+        label for=(name) { (label) }
+        input id=(name) type="text" name=(name) autocomplete=(autocomplete) data-max-bytes=(MAX_TEXT_BYTES)
+            required[is_required];
     }
 }
 
@@ -233,7 +254,7 @@ fn next_leader_field(pages: &PageState, name: &str, leader: Option<&String>) -> 
 
     html! {
         label for="to" { "Next leader" }
-        input #to type="text" name="to" list="known" autocomplete="off" maxlength="256" required
+        input #to type="text" name="to" list="known" autocomplete="off" data-max-bytes=(MAX_TEXT_BYTES) required
             aria-describedby="names";
         datalist #known { @for name in &known { option value=(name) {} } }
         p #names .muted { "Its " code { "--id" } " or host name." }

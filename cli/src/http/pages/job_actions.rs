@@ -4,19 +4,21 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::response::Response;
-use dynamo_elector::ErrorKind;
 use dynamo_elector::schedule::JobStatus;
+use dynamo_elector::{Error, ErrorKind};
 use maud::{Html, html};
 
 use super::form_error::FormError;
 use super::forms::{self, ActionButton, FormPage, SubmittedForm, hidden_field, text_field};
-use super::layout::{time_ago, url_encode};
+use super::layout::{format_message, time_ago, url_encode};
 use super::page_state::{ErrorPage, PageState};
 use crate::http::request::QueryParams;
 use crate::requests::RequestSubject;
 use crate::requests::job::{JobAction, SeenJob};
-use crate::view::job::since;
+use crate::view::job::{backfill_advice, since};
+use crate::view::schedules::TrackedSchedule;
 
 /// An action, and the texts of its confirmation form.
 struct JobActionForm {
@@ -95,7 +97,10 @@ pub(super) async fn form(State(pages): State<Arc<PageState>>, query: QueryParams
         (hidden_field("name", &election.name))
         (hidden_field("job", &job.name))
         @if let Some(since) = paused_since { (hidden_field("since", since.as_nanos())) }
-        @if form.action == JobAction::Cancel { (hidden_field("runs", seen.runs.join(" "))) }
+        @if form.action == JobAction::Cancel {
+            (hidden_field("runs", seen.runs.join(" ")))
+            @if let Some(advice) = backfill_advice(&election.name, &job) { p.notice { (format_message(&advice)) "." } }
+        }
         @if form.action == JobAction::Pause {
             (text_field("by", "Your name", "username", true))
             (text_field("reason", "Reason, for everybody to see", "off", false))
@@ -146,6 +151,9 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
     let (election, schedule) = pages.schedule(fields)?;
 
     let by = fields.get("by").unwrap_or_default().trim();
+    if form.action == JobAction::Pause && by.is_empty() {
+        return Err(FormError::invalid("your name is empty"));
+    }
     let reason = fields.get("reason").unwrap_or_default().trim();
     let paused_since = fields.get("since").and_then(|nanos| nanos.parse().ok());
     let seen = SeenJob {
@@ -160,10 +168,22 @@ pub(super) async fn act(pages: Arc<PageState>, submitted: SubmittedForm) -> Resu
         Err(error) if form.action == JobAction::Trigger && error.kind() == ErrorKind::Refused => {
             return Ok(forms::repeated_page(&link(&election.name, job)));
         }
+        Err(error) if form.action == JobAction::Cancel && error.kind() == ErrorKind::Refused => {
+            return Err(refused_cancellation(&schedule, &election.name, job, &error).await);
+        }
         Err(error) => return Err(FormError::of_write(&error)),
     };
 
     let subject = RequestSubject::Job { job: job.to_owned(), title: format!("{}, requested", form.title) };
     let tracked = pages.requests.follow(&election.name, subject, |wait| async move { request.outcome(wait).await });
     Ok(forms::result_page(link(&election.name, job), &tracked))
+}
+
+/// In a backfill of short runs, each new form would be outdated too, so the advice to open it again would not help.
+async fn refused_cancellation(schedule: &TrackedSchedule, election: &str, job: &str, error: &Error) -> FormError {
+    let status = schedule.read_job(job).await.ok().flatten();
+    match status.and_then(|status| backfill_advice(election, &status)) {
+        Some(advice) => ErrorPage::new(StatusCode::CONFLICT, &format!("{error}. {advice}")).into(),
+        None => FormError::of_write(error),
+    }
 }

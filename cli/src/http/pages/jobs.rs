@@ -15,9 +15,9 @@ use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::search::Search;
 use crate::http::request::QueryParams;
 use crate::output::format_duration;
-use crate::view::ElectionSnapshot;
 use crate::view::failed_terms::restart_or_retire;
-use crate::view::job::{JobHealth, JobView, RunView, since, until};
+use crate::view::job::{JobHealth, JobView, RunView, backfill_advice, since, until};
+use crate::view::{ElectionSnapshot, Mark};
 
 /// The maximum number of jobs in the list. Users find further jobs by a search.
 const MAX_ROWS: usize = 200;
@@ -102,10 +102,12 @@ pub(super) async fn job_page(
             @let class = match job.health() {
                 JobHealth::Paused => "paused",
                 health if health.is_trouble() => "problem",
+                _ if job.mark() == Mark::Warning => "paused",
                 _ => "notice",
             };
             p.(class) #details { (details_with_progress(job, &job.details().join("; "))) }
         }
+        @if let Some(advice) = backfill_advice(name, job.status) { p #backfill { (format_message(&advice)) "." } }
         @if job.is_unknown { p.muted { "The counts and the runs below were read " (time_ago(job.age)) "." } }
         dl.facts #facts {
             div { dt { "Next run" } dd { (next_run(job)) } }

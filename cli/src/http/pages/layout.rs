@@ -180,6 +180,7 @@ pub(super) fn status_icon(mark: Mark) -> Html {
     let (class, shape) = match mark {
         Mark::Problem => ("bad", "M6 1 11.5 11H.5Z"),
         Mark::Unknown => ("unknown", "M6 0 12 6 6 12 0 6ZM6 3 3 6 6 9 9 6Z"),
+        Mark::Warning => ("warning", "M6 1 11.5 11H.5ZM6 5 3.8 9.2H8.2Z"),
         Mark::Paused => ("paused", "M2 1h3v10H2zM7 1h3v10H7z"),
         Mark::Healthy => ("good", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1"),
         Mark::Idle => ("free", "M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1m0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6"),

@@ -264,6 +264,13 @@ async function submit(/** @type {SubmitEvent} */ event) {
   box.textContent = error;
 }
 
+/** Keeps a form from being sent while a text has more bytes than the server takes. */
+function checkLength(/** @type {InputEvent} */ { target: field }) {
+  const excess = new TextEncoder().encode(field.value.trim()).length - Number(field.dataset.maxBytes);
+  field.setCustomValidity(excess > 0 ? `Shorten this text to ${field.dataset.maxBytes} bytes. It has ${excess} more.` : "");
+}
+
+for (const field of main.querySelectorAll("[data-max-bytes]")) field.addEventListener("input", checkLength);
 document.querySelector("form.confirm")?.addEventListener("submit", submit);
 addEventListener("pointermove", () => (lastInput = { at: performance.now(), isKey: false }));
 addEventListener("keydown", () => (lastInput = { at: performance.now(), isKey: true }));

@@ -178,12 +178,14 @@ pub(super) fn leader_placeholder(election: &ElectionSnapshot) -> String {
     if election.liveness.is_vacant() { String::new() } else { "it is unknown who".to_owned() }
 }
 
-/// Shows one table of elections, and below it one table of plain locks.
+/// Shows one table each for elections, for plain locks, and for damaged records, which may be either.
 fn tables(pages: &PageState, all: &[&ElectionSnapshot]) -> Html {
-    let (locks, elections): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_lock);
+    let (damaged, others): (Vec<_>, Vec<_>) = all.iter().copied().partition(|snapshot| snapshot.is_of_unknown_kind());
+    let (locks, elections): (Vec<_>, Vec<_>) = others.into_iter().partition(|snapshot| snapshot.is_lock);
     html! {
         @if !elections.is_empty() { (table(pages, "Election", "Leader", &elections)) }
         @if !locks.is_empty() { (table(pages, "Lock", "Holder", &locks)) }
+        @if !damaged.is_empty() { (table(pages, "Damaged record", "Holder", &damaged)) }
     }
 }
 
@@ -210,7 +212,7 @@ fn table(pages: &PageState, name_title: &str, leader_title: &str, elections: &[&
 }
 
 fn row(pages: &PageState, election: &ElectionSnapshot) -> Html {
-    let leader_column = if election.is_lock { "Holder" } else { "Leader" };
+    let leader_column = if election.is_lock || election.is_of_unknown_kind() { "Holder" } else { "Leader" };
     let no_leader_class = if election.state.is_trouble() { "bad" } else { "muted" };
     html! {
         tr role="row" id={ "row-" (url_encode(&election.name)) } data-name=(election.name)

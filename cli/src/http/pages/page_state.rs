@@ -104,7 +104,11 @@ impl ErrorPage {
     }
 
     pub(super) fn unreadable(failure: &ReadFailure) -> Self {
-        let message = format!("the table can't be read, so the state is unknown: {failure}");
+        let message = if failure.is_record_damaged {
+            failure.to_string()
+        } else {
+            format!("the table can't be read, so the state is unknown: {failure}")
+        };
         Self { is_retried: true, ..Self::new(StatusCode::BAD_GATEWAY, &message) }
     }
 

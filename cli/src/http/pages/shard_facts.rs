@@ -6,17 +6,31 @@ use dynamo_elector::Error;
 use dynamo_elector::shards::{ShardAdmin, ShardFailure};
 use maud::{Html, html};
 
-use super::layout::time_of_day;
+use super::layout::{problem_box, time_of_day};
 use crate::view::groups::Group;
 use crate::view::job::since;
 
 /// Shows the state and the owner of a shard.
 pub(super) fn shard_facts(group: &Group, name: &str) -> Html {
-    let shard = group.shards.iter().find(|shard| shard.name == name);
+    let shard = group.shard(name);
     let owner = group.member(shard.and_then(|shard| shard.slot));
     html! {
         div { dt { "State" } dd { (shard.map_or("not in the group", |shard| shard.state)) } }
         div { dt { "Owner" } dd { @if let Some(owner) = owner { (owner.title()) } @else { "none" } } }
+    }
+}
+
+/// Shows why a shard does not work, or that the group has no shard of this name.
+pub(super) fn shard_problems(group: &Group, name: &str) -> Html {
+    let Some(shard) = group.shard(name) else {
+        let warning =
+            format!("The group has no shard {name:?}. Unless it was removed or will be added, check the name.");
+        return html! { p.paused { (warning) } };
+    };
+    html! {
+        @if group.do_problems_concern(shard) {
+            @for problem in &group.problems { (problem_box(problem)) }
+        }
     }
 }
 
@@ -44,7 +58,7 @@ impl CheckpointFacts {
 
     pub(super) fn render(&self) -> Html {
         html! {
-            div { dt { "Checkpoint" } dd { @if let Some(bytes) = self.bytes { (bytes) " bytes" } @else { "none" } } }
+            div { dt { "Checkpoint" } dd { @if let Some(bytes) = self.bytes { (bytes) @if bytes == 1 { " byte" } @else { " bytes" } } @else { "none" } } }
             @if let Some(age) = self.saved_at.map(since) {
                 div { dt { "Saved" } dd { (time_of_day(age)) } }
             }

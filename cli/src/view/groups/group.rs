@@ -20,6 +20,9 @@ pub(crate) struct Group {
     pub(crate) problems: Vec<Problem>,
     pub(crate) members: Vec<Member>,
     pub(crate) shards: Vec<Shard>,
+    /// Whether all members may be dead, although their leases have not been seen to expire.
+    #[serde(skip)]
+    are_members_in_doubt: bool,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -67,6 +70,7 @@ impl Group {
             problems: Vec::new(),
             members: status.members.iter().map(Member::new).collect(),
             shards: status.map.shards().map(|shard| Shard::new(shard, &status.members)).collect(),
+            are_members_in_doubt: false,
         };
         group.members.sort_by_key(|member| member.slot);
 
@@ -79,7 +83,7 @@ impl Group {
     }
 
     fn find_problems(&self, status: &GroupStatus) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(crash_loop_problem(status));
+        let mut problems = Vec::from_iter(crash_loop_problem(&self.name, status));
         let alive: Vec<_> = status.members.iter().filter(|member| !is_lost(member)).collect();
 
         if let Some(names) = self.names("unowned") {
@@ -107,6 +111,24 @@ impl Group {
         problems
     }
 
+    /// Notes that no heartbeat of any member was seen.
+    pub(super) fn doubt_members(&mut self) {
+        self.are_members_in_doubt = true;
+        let what = "No heartbeat of a member was seen, so all may be dead";
+        self.problems.push(Problem::with_advice(what, "Check that a member runs, and read its log."));
+    }
+
+    pub(crate) fn shard(&self, name: &str) -> Option<&Shard> {
+        self.shards.iter().find(|shard| shard.name == name)
+    }
+
+    /// Whether the group's problems concern `shard`. They concern the shards that are failing or have no owner. If there
+    /// are none, the problems are those of the members, and concern all shards that should run.
+    pub(crate) fn do_problems_concern(&self, shard: &Shard) -> bool {
+        let is_troubled = |shard: &Shard| ["failing", "unowned"].contains(&shard.state);
+        is_troubled(shard) || (shard.state != "paused" && !self.shards.iter().any(is_troubled))
+    }
+
     /// The arguments of the command that pauses all shards, in shell syntax.
     fn pause_command(&self) -> String {
         let shards = match self.count {
@@ -129,15 +151,22 @@ impl Group {
     /// there is no such shard.
     pub(crate) fn owner_of(&self, key: &str) -> Option<KeyOwner<'_>> {
         let name = self.count.map_or_else(|| key.to_owned(), |count| shard_of(key, count).to_string());
-        let shard = self.shards.iter().find(|shard| shard.name == name)?;
+        let shard = self.shard(&name)?;
         Some(KeyOwner { shard: &shard.name, state: shard.state, member: self.member(shard.slot) })
     }
 
     /// Summarises the group, such as `16 shards on 3 members, 1 shard paused`.
     pub(crate) fn summary(&self) -> String {
         let shards = counted(self.shards.len(), "shard");
-        let members = counted(self.members.len(), "member");
-        let mut parts = vec![format!("{shards} on {members}")];
+        let lost = self.members.iter().filter(|member| member.state == "lost").count();
+        let live = self.members.len() - lost;
+        let mut parts = vec![if self.are_members_in_doubt {
+            format!("{shards}, no member is known to be alive")
+        } else if lost > 0 {
+            format!("{shards} on {}, {lost} lost", counted(live, "live member"))
+        } else {
+            format!("{shards} on {}", counted(live, "member"))
+        }];
         for state in ["unowned", "moving", "paused", "removing"] {
             let count = self.in_state(state).count();
             if count > 0 {
@@ -201,12 +230,13 @@ fn failure_advice(failure: Option<&ShardFailure>) -> String {
     format!("Shard {shard} last failed at {time} on {member}: {reason}")
 }
 
-fn crash_loop_problem(status: &GroupStatus) -> Option<Problem> {
+fn crash_loop_problem(group: &str, status: &GroupStatus) -> Option<Problem> {
     let poison_shards: Vec<_> = status.map.shards().filter(|shard| shard.kills_owners).collect();
-    if !poison_shards.is_empty() {
+    if let Some(first) = poison_shards.first() {
         let names = list_shards(poison_shards.iter().map(|shard| shard.name.as_str()), poison_shards.len());
         let what = format!("Members keep crashing when they run {names}");
-        return Some(Problem::with_advice(what, "Read their logs, and pause the shard if it is the cause."));
+        let pause = format!("shards {} pause {}", shell_quote(group), shell_quote(&first.name));
+        return Some(Problem::with_advice(what, format!("Read their logs. If the shard is the cause, run `{pause}`.")));
     }
 
     if status.map.has_crash_loop() {
