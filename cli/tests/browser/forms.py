@@ -5,7 +5,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlencode
 
 from browser import request, wait_for
@@ -29,6 +29,12 @@ BRIEFLY_SENT_TWICE = ["hand off", "take out", "trigger job", "count"]
 # These notice a change in the same way as another form, so a brief run leaves them out.
 SIMILAR_FORMS = ["transfer", "bring back", "pause lock", "resume lock", "pause all shards", "resume all shards",
                  "delete checkpoint"]
+# What all requests get after a lost response, and the forms that meet it in a brief run. Throttling takes 15 s.
+AFTER_LOST_RESPONSE = [
+    ("server errors", "500 InternalServerError", ["pause election", "pause job", "set checkpoint"]),
+    ("throttling", "400 ProvisionedThroughputExceededException", ["pause election"]),
+    ("a denial", "400 AccessDeniedException", ["hand off", "resume election", "resume job", "pause shard", "count"]),
+]
 
 
 @dataclass
@@ -49,6 +55,8 @@ class Form:
     typed: dict[str, str | Callable[[], str]] = field(default_factory=dict)
     # The sidecar that has the form, unless `ui` has it.
     server: str | None = None
+    # How many writes the form makes. The last one has the effect.
+    writes: int = 1
 
 
 class Operator:
@@ -199,9 +207,9 @@ def shard_forms(other: Operator) -> list[Form]:
         Form("resume all shards", f"{path}resume", other.paused_shards, orders("pause 0 1"),
              orders("resume 1", "pause 1")),
         Form("set checkpoint", f"{stopped}set-checkpoint&shard=0", other.checkpoint, idle("set-checkpoint 0 1"),
-             idle("set-checkpoint 0 2"), shows="1 bytes", typed={"value": "7"}),
+             idle("set-checkpoint 0 2"), shows="1 byte", typed={"value": "7"}, writes=2),
         Form("delete checkpoint", f"{stopped}delete-checkpoint&shard=0", other.checkpoint, idle("set-checkpoint 0 1"),
-             idle("set-checkpoint 0 2")),
+             idle("set-checkpoint 0 2"), writes=2),
         Form("count", f"{stopped}count", other.count, idle("count 3"), idle("count 4"), typed={"count": "5"}),
     ]
 
@@ -227,6 +235,8 @@ class User:
         def is_current() -> bool:
             """A server learns of a new leader only at its next read."""
             self.browser.go(self.tab, url)
+            if not self.browser.count(self.tab, "form.confirm"):
+                return False
             return form.name not in ("hand off", "transfer") or self.fields()["term"] == str(form.state())
 
         wait_for("the form", is_current)
@@ -350,7 +360,7 @@ def response_of_the_table_is_lost(user: User, form: Form) -> None:
     user.use_script(True)
     user.open(form)
     before = form.state()
-    user.table.behave("loses-responses")
+    user.table.behave("loses-response 1 500 InternalServerError")
     try:
         first = user.send()
     finally:
@@ -361,6 +371,107 @@ def response_of_the_table_is_lost(user: User, form: Form) -> None:
     assert form.state() == before + 1, f"{form.state() - before} runs"
     assert "may have been done" in first, first
     assert "had been sent before" in second and "Open the form again" not in second, second
+
+
+def write_is_applied_without_a_response(user: User, form: Form, error: str) -> None:
+    """Whatever error the retry gets, the result is unknown. A second copy of the form does not deny the first."""
+    latest = "return document.querySelector('#form-error, [id^=request-]')?.textContent ?? ''"
+    user.use_script(True)
+    user.open(form)
+    before = form.state()
+
+    user.table.behave(f"loses-response {form.writes} {error}")
+    try:
+        user.send()
+        first = user.browser.run(user.tab, latest)
+    finally:
+        user.table.behave("works")
+
+    wait_for("the effect", lambda: form.state() != before)
+    assert "may have been done" in first and "Failed" not in first and "Nothing was done" not in first, first
+    if user.browser.count(user.tab, "form.confirm"):
+        user.fill_in()
+        user.send()
+        second = user.browser.run(user.tab, latest)
+        assert "Nothing was done" not in second and "Not your pause" not in second, second
+
+
+def command_is_applied_without_a_response(user: User, form: Form, command: str) -> None:
+    """`command` does what `form` does."""
+    form.prepare()
+    before = form.state()
+
+    user.table.behave("loses-response 1 400 AccessDeniedException")
+    try:
+        done = user.table.run(*command.split())
+    finally:
+        user.table.behave("works")
+
+    assert form.state() != before, done
+    assert done.returncode == 2 and "may have been done" in done.stderr, done
+
+
+def run_lost_responses(cases: Cases, user: User, other: Operator, forms: dict[str, Form]) -> None:
+    other.resume("jobs")
+    # The forms that concern only their own process write nothing.
+    writing = [form for form in forms.values() if not form.server]
+    for form, (trouble, error, brief_forms) in itertools.product(writing, AFTER_LOST_RESPONSE):
+        if IS_DEEP or form.name in brief_forms:
+            name = f"{form.name}: a lost response, then {trouble}"
+            cases.run(name, write_is_applied_without_a_response, user, form, error)
+
+    commands = {
+        "pause election": "pause jobs --yes",
+        "pause job": "jobs nightly pause quick --reason test",
+        "pause shard": "shards orders pause 0",
+    }
+    for name, command in commands.items():
+        cases.run(f"{name}: a lost response of the command", command_is_applied_without_a_response, user, forms[name],
+                  command)
+
+
+def wrong_token_without_script(user: User, form: Form) -> None:
+    user.use_script(False)
+    user.open(form)
+    before = form.state()
+    user.browser.press("x", ENTER)
+    wait_for("the refusal", lambda: "token is wrong" in user.browser.text(user.tab, "h1"))
+    assert user.browser.count(user.tab, "form.confirm"), f"a dead end: {user.browser.text(user.tab)}"
+
+    user.browser.run(user.tab, "document.getElementById('token').focus()")
+    user.browser.press(*TOKEN, ENTER)
+
+    wait_for("the effect", lambda: form.state() != before)
+
+
+def outdated_without_script(user: User, form: Form) -> None:
+    user.use_script(False)
+    user.open(form)
+    form.change()
+    user.send()
+
+    link = user.browser.run(user.tab, "return document.querySelector('main a').href")
+    user.browser.go(user.tab, link)
+
+    assert user.browser.count(user.tab, "form.confirm"), f"a dead end: {link}"
+
+
+def name_is_only_spaces(user: User, form: Form) -> None:
+    user.use_script(True)
+    user.open(replace(form, typed={"by": "  "}))
+    results = []
+
+    user.assert_no_effect(form, "a form without a name", lambda: results.append(user.send()))
+
+    assert "name is empty" in results[0], results
+
+
+def reason_has_too_many_bytes(user: User, form: Form) -> None:
+    """The form refuses the reasons that the server would refuse, and no others."""
+    user.use_script(True)
+    for reason, is_valid in ("€" * 85 + "x", True), ("€" * 85 + "xx", False):
+        user.open(replace(form, typed={"by": "alice", "reason": reason}))
+        assert user.browser.run(user.tab, "return document.forms[0].checkValidity()") == is_valid, len(reason.encode())
 
 
 def held_lock_is_paused(user: User, other: Operator) -> None:
@@ -405,6 +516,12 @@ def main() -> None:
         for form, (trouble, behaviour, cause) in pairs:
             cases.run(f"{form.name}: {trouble}", sent_in_trouble, user, form, behaviour, cause)
         cases.run("pause lock: while it is held", held_lock_is_paused, user, other)
+        cases.run("pause job: wrong token without script", wrong_token_without_script, user, forms["pause job"])
+        cases.run("count: outdated without script", outdated_without_script, user, forms["count"])
+        for name in "pause election", "pause job":
+            cases.run(f"{name}: a name of only spaces", name_is_only_spaces, user, forms[name])
+        cases.run("pause election: a reason of many bytes", reason_has_too_many_bytes, user, forms["pause election"])
+        run_lost_responses(cases, user, other, forms)
     cases.finish()
 
 

@@ -4,6 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from browser import request
 from fleet import Fleet
 
 # The outages in which no request succeeds, as the mock takes them.
@@ -36,12 +37,25 @@ class MockTable:
         """The behaviour that enforces the IAM policy of `role`."""
         return f"enforces {json.dumps(json.loads(self.fleet.run('table', 'policy', role)))}"
 
-    def ui(self, owner: str = "ui") -> str:
-        """Starts a `ui` that uses this mock. Returns its URL."""
+    def environment(self) -> dict[str, str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         environment |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "eu-west-1"}
         environment |= {"AWS_EC2_METADATA_DISABLED": "true", "HOME": str(self.fleet.place), "NO_PROXY": "127.0.0.1"}
-        return self.fleet.ui(owner, ["--endpoint-url", self.url], environment)
+        return environment
+
+    def ui(self, owner: str = "ui") -> str:
+        """Starts a `ui` that uses this mock. Returns its URL."""
+        return self.fleet.ui(owner, ["--endpoint-url", self.url], self.environment())
+
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command that uses this mock."""
+        command = [self.fleet.words[0], "--endpoint-url", self.url, *words]
+        return subprocess.run(command, env=self.environment(), check=False, capture_output=True, text=True)
+
+    def send(self, operation: str, **parameters: object) -> dict:
+        """Sends a request of DynamoDB's own API, as another program would."""
+        headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}", "Content-Type": "application/x-amz-json-1.0"}
+        return request(self.url, {"TableName": "locks", **parameters}, **headers)
 
     def close(self) -> None:
         self.process.stdin.close()
