@@ -320,7 +320,9 @@ impl StopSignals {
             | CommandEvent::MustStop
             | CommandEvent::ForceKill
             | CommandEvent::Signal(_)
+            | CommandEvent::GuardSignalled
             | CommandEvent::SignalledDirectly
+            | CommandEvent::WorkTerminated
             | CommandEvent::KilledByGuard
             | CommandEvent::AllDead => {}
         }

@@ -35,6 +35,8 @@ const LEFTOVER_STOP_TIME: Duration = Duration::from_secs(1);
 const IDLE_STOP_TIME: Duration = Duration::from_secs(1);
 /// How long the leftovers of a failed service may take to finish. A filter needs that time to print the cause.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_millis(500);
+/// How long after a job's guard this program may receive a stop signal that is sent to all processes of the service.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 /// How often the lease's deadline is read. The shortest lease is renewed every half second.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -121,6 +123,8 @@ pub(crate) enum CommandEvent {
     Key(i32),
     /// The terminal has sent this signal for a key that the command should handle, and may not have received.
     KeyToForward(i32),
+    /// The guard has received a stop signal. That counts only if this program receives one too.
+    GuardSignalled,
     /// The stop signal that this program has received was also sent to the command's processes, as systemd does by
     /// default.
     SignalledDirectly,
@@ -128,6 +132,8 @@ pub(crate) enum CommandEvent {
     KilledByGuard,
     /// The first process has exited.
     Exited { code: u8, is_by_signal: bool, has_leftovers: bool },
+    /// [`CommandAction::TerminateUnfinished`] has found a leftover that still works.
+    WorkTerminated,
     /// None of the command's processes is left.
     AllDead,
 }
@@ -149,8 +155,8 @@ pub(crate) enum CommandAction {
     TerminateLeftovers,
     /// Send SIGTERM to the leftovers that do no work for the command, and log them, unless work may depend on them.
     TerminateIdle,
-    /// Send SIGTERM to the leftovers. If one of them still works, log it, and call
-    /// [`CommandExecution::mark_unfinished`].
+    /// Send SIGTERM to the leftovers. If one of them still works, log it, and reply with
+    /// [`CommandEvent::WorkTerminated`].
     TerminateUnfinished,
     /// Tell the guard to kill all processes, and log the leftovers that have not finished in time.
     KillLeftovers,
@@ -253,6 +259,8 @@ pub(crate) struct CommandExecution {
     is_detached: bool,
     /// What has hit the first process while it was running, without a request from this state machine.
     interference: Option<Interference>,
+    /// Until when a stop signal of this program counts as the one that the guard has received.
+    signal_awaited_until: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -271,6 +279,7 @@ impl CommandExecution {
             leftovers,
             is_detached: false,
             interference: None,
+            signal_awaited_until: None,
         }
     }
 
@@ -282,6 +291,8 @@ impl CommandExecution {
         if is_stop_event || !lease.is_valid || lease.signal.is_some() {
             actions.extend(self.stop_leftovers(lease));
         }
+
+        self.signal_awaited_until.take_if(|until| lease.now >= *until);
 
         let is_killing = matches!(self.phase, ExecutionPhase::Killing { .. });
         match event {
@@ -295,10 +306,15 @@ impl CommandExecution {
                 self.first = FirstProcessState::Running(pid);
                 self.has_terminal = has_terminal;
             }
+            CommandEvent::GuardSignalled => self.signal_awaited_until = Some(lease.now + SIGNAL_SPREAD),
             CommandEvent::SignalledDirectly => self.on_direct_signal(),
             CommandEvent::KilledByGuard => self.on_guard_kill(),
             CommandEvent::Exited { code, has_leftovers, .. } => {
                 actions.extend(self.on_exit(code, has_leftovers, lease));
+            }
+            CommandEvent::WorkTerminated => {
+                debug_assert!(self.needs_leftovers_to_finish());
+                self.first = FirstProcessState::Ended(CommandOutcome::Unfinished);
             }
             CommandEvent::AllDead => return vec![CommandAction::Finish(self.final_outcome(lease))],
         }
@@ -328,10 +344,10 @@ impl CommandExecution {
         }
     }
 
-    /// Notes that [`CommandAction::TerminateUnfinished`] has found a leftover that still works.
-    pub(crate) fn mark_unfinished(&mut self) {
-        debug_assert_eq!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(0)));
-        self.first = FirstProcessState::Ended(CommandOutcome::Unfinished);
+    /// Whether the driver must hold back the events of the processes, and send [`CommandEvent::SignalledDirectly`] if
+    /// this program has a stop signal. Only then is it known whether an exit is the effect of that signal.
+    pub(crate) fn awaits_stop_signal(&self) -> bool {
+        self.signal_awaited_until.is_some()
     }
 
     /// Whether the first process has succeeded, and that success depends on the leftovers.
@@ -340,6 +356,7 @@ impl CommandExecution {
     }
 
     fn on_direct_signal(&mut self) {
+        self.signal_awaited_until = None;
         match self.first {
             FirstProcessState::Starting | FirstProcessState::Running(_) => {
                 self.interference = Some(Interference::DirectSignal);

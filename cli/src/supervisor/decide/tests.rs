@@ -10,7 +10,7 @@ use super::CommandAction::{
     Finish, Kill, KillGuard, KillLeftovers, Signal, SignalLeftovers, TakeTerminal, TerminateIdle, TerminateLeftovers,
     TerminateUnfinished, WarnOfBackground, WarnOfTimeout,
 };
-use super::CommandEvent::{AllDead, ForceKill, MustStop, SignalledDirectly, Timer};
+use super::CommandEvent::{AllDead, ForceKill, GuardSignalled, MustStop, SignalledDirectly, Timer, WorkTerminated};
 use super::CommandOutcome::{Exited, KilledByGuard, Stopped, Unfinished};
 use super::*;
 
@@ -152,7 +152,7 @@ fn success_of_a_one_shot_command_needs_its_working_leftovers_to_finish() {
         for (at, event) in [(0, EXIT_WITH_LEFTOVERS), (1_000, Timer), (2_000, Timer)] {
             execution.handle(event, &LeaseSnapshot { now: ms(at), ..HELD });
         }
-        execution.mark_unfinished();
+        execution.handle(WorkTerminated, &LeaseSnapshot { now: ms(2_000), ..signalled(SIGTERM) });
         assert_eq!(execution.handle(AllDead, &signalled(SIGTERM)), [Finish(Some(Unfinished))]);
     }
 }
@@ -190,6 +190,24 @@ fn kill_by_the_guard_and_direct_signal_count_only_if_they_cut_work() {
         (LeftoverPolicy::Kill, HELD, &[EXIT_WITH_LEFTOVERS, SignalledDirectly], Exited(0)),
     ] {
         assert_eq!(outcome_after(policy, &lease, events), [Finish(Some(outcome))], "{row:?}");
+    }
+}
+
+#[test]
+fn signal_to_the_guard_holds_events_back_until_the_program_has_one_too_or_for_a_second() {
+    let exits = CommandEvent::Exited { code: 0, is_by_signal: false, has_leftovers: false };
+    for (at, event, outcome) in [(999, SignalledDirectly, Stopped(0)), (1_000, Timer, Exited(0))] {
+        let mut execution = CommandExecution::new(POLICY, LeftoverPolicy::Keep);
+        execution.handle(GuardSignalled, &HELD);
+        execution.handle(Timer, &LeaseSnapshot { now: ms(999), ..HELD });
+        assert!(execution.awaits_stop_signal());
+
+        let later = LeaseSnapshot { now: ms(at), ..HELD };
+        execution.handle(event, &later);
+        assert!(!execution.awaits_stop_signal(), "{event:?}");
+
+        execution.handle(exits, &later);
+        assert_eq!(execution.handle(AllDead, &later), [Finish(Some(outcome))]);
     }
 }
 
@@ -392,7 +410,7 @@ fn simulate(rng: &mut Rng, lease: &SimulatedLease) -> CommandOutcome {
                 }
                 TerminateUnfinished => {
                     assert_eq!(now, unfinished_at, "the time of the working leftovers was cut");
-                    execution.mark_unfinished();
+                    events.insert(0, (now, WorkTerminated));
                 }
                 KillLeftovers => panic!("leftovers are killed without SIGTERM"),
                 _ => {}

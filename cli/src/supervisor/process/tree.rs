@@ -299,7 +299,7 @@ impl ProcessTree {
                     self.start_error = Some(error);
                     self.guard_exit_deadline = Some(Instant::now() + GUARD_EXIT_TIMEOUT);
                 }
-                FromGuard::Signalled => return Ok(CommandEvent::SignalledDirectly),
+                FromGuard::Signalled => return Ok(CommandEvent::GuardSignalled),
                 FromGuard::DeadlinePassed => return Ok(CommandEvent::KilledByGuard),
                 FromGuard::GroupEnded(ended) => self.groups.retain(|group| group.as_raw_nonzero().get() != ended),
                 FromGuard::Key(signal) => return Ok(CommandEvent::Key(signal)),
