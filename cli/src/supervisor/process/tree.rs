@@ -234,6 +234,14 @@ impl ProcessTree {
         leftovers
     }
 
+    /// Like [`leftovers`](Self::leftovers), but also finds out who writes to their stdin, if the system shows that.
+    pub(crate) async fn leftovers_with_inputs(&self) -> Vec<Leftover> {
+        let leftovers = self.leftovers().await;
+        #[cfg(target_os = "linux")]
+        let leftovers = super::descendants::with_input_writers(leftovers);
+        leftovers
+    }
+
     /// Sends SIGTERM to one of the [`leftovers`](Self::leftovers). Call it right after listing them, because the kernel
     /// may reuse the id of a process that has exited.
     pub(crate) fn terminate(leftover: &Leftover) {
