@@ -5,6 +5,7 @@ mod execution;
 mod handoff_timer;
 mod hangup;
 mod health_state;
+mod idle_watch;
 mod kill_rounds;
 mod leftovers;
 mod prespawn;

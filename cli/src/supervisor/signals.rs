@@ -322,6 +322,7 @@ impl StopSignals {
             | CommandEvent::Signal(_)
             | CommandEvent::GuardSignalled
             | CommandEvent::SignalledDirectly
+            | CommandEvent::BackgroundSeen { .. }
             | CommandEvent::WorkTerminated
             | CommandEvent::KilledByGuard
             | CommandEvent::AllDead => {}

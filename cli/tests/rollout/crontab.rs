@@ -196,7 +196,7 @@ fn pass_on_background_work_and_guesses(writer: &Place, other: &Place) {
     const BACKGROUND_JOB: usize = 0;
     const EDITED_JOB: usize = 1;
     let write_crontab = |version: u32| {
-        let background = "#: name=background timeout=1500ms\n@every 1s echo >> ticks; sleep 100 &";
+        let background = "#: name=background timeout=1500ms\n@every 1s echo >> ticks; tail -f /dev/null &";
         writer.write("crontab", &format!("{background}\n@every 1s true {version}"));
     };
     let list_jobs = |reader: &Place| reader.run("jobs e list --json").json()["jobs"].clone();

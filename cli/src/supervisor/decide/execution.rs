@@ -21,6 +21,7 @@ use std::time::Duration;
 use dynamo_elector::EndReason;
 use signal_hook::consts::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
+use super::idle_watch::IdleWatch;
 use crate::exit;
 
 /// How long the guard may take to kill all processes. After this time, this program kills the guard and the processes.
@@ -132,6 +133,8 @@ pub(crate) enum CommandEvent {
     KilledByGuard,
     /// The first process has exited.
     Exited { code: u8, is_by_signal: bool, has_leftovers: bool },
+    /// The reply to [`CommandAction::LookAtBackground`].
+    BackgroundSeen { is_idle: bool },
     /// [`CommandAction::TerminateUnfinished`] has found a leftover that still works.
     WorkTerminated,
     /// None of the command's processes is left.
@@ -168,6 +171,10 @@ pub(crate) enum CommandAction {
     WarnOfBackground,
     /// Report that the first process has exited with this code, and that its background processes keep running.
     Detach(u8),
+    /// Find out whether all background processes are idle programs, and reply with [`CommandEvent::BackgroundSeen`].
+    LookAtBackground,
+    /// Report that the background work has ended, although idle programs keep running.
+    ReportIdle,
     /// Log that the command was killed because it did not stop in time.
     WarnOfTimeout,
     /// End the execution. There is no outcome if the command could not be started.
@@ -257,6 +264,8 @@ pub(crate) struct CommandExecution {
     leftovers: LeftoverPolicy,
     /// Whether the first process has exited, and background processes were kept running.
     is_detached: bool,
+    /// Set while those background processes may still work.
+    idle_watch: Option<IdleWatch>,
     /// What has hit the first process while it was running, without a request from this state machine.
     interference: Option<Interference>,
     /// Until when a stop signal of this program counts as the one that the guard has received.
@@ -278,6 +287,7 @@ impl CommandExecution {
             has_terminal: false,
             leftovers,
             is_detached: false,
+            idle_watch: None,
             interference: None,
             signal_awaited_until: None,
         }
@@ -312,6 +322,7 @@ impl CommandExecution {
             CommandEvent::Exited { code, has_leftovers, .. } => {
                 actions.extend(self.on_exit(code, has_leftovers, lease));
             }
+            CommandEvent::BackgroundSeen { is_idle } => actions.extend(self.on_background_seen(is_idle, lease)),
             CommandEvent::WorkTerminated => {
                 debug_assert!(self.needs_leftovers_to_finish());
                 self.first = FirstProcessState::Ended(CommandOutcome::Unfinished);
@@ -366,6 +377,19 @@ impl CommandExecution {
             }
             FirstProcessState::Ended(_) => {}
         }
+    }
+
+    fn on_background_seen(&mut self, is_idle: bool, lease: &LeaseSnapshot) -> Option<CommandAction> {
+        // After a signal or a kill, the work is gone because it was cut.
+        let has_exited_by_itself = matches!(self.first, FirstProcessState::Ended(CommandOutcome::Exited(_)));
+        let is_undisturbed = has_exited_by_itself && lease.is_valid && !self.awaits_stop_signal();
+        let has_ended = self.idle_watch.as_mut()?.record(is_idle && is_undisturbed, lease.now);
+        if !has_ended {
+            return None;
+        }
+
+        self.idle_watch = None;
+        Some(CommandAction::ReportIdle)
     }
 
     fn on_guard_kill(&mut self) {
@@ -475,6 +499,7 @@ impl CommandExecution {
         let time = match self.leftovers {
             LeftoverPolicy::Keep => {
                 self.is_detached = true;
+                self.idle_watch = Some(IdleWatch::new(lease.now));
                 return vec![CommandAction::Detach(code)];
             }
             LeftoverPolicy::MustFinish(time) => time,
@@ -520,6 +545,9 @@ impl CommandExecution {
     /// Returns the actions that the current time or a lost lease requires, and moves to the matching phase.
     fn due_actions(&mut self, lease: &LeaseSnapshot) -> Vec<CommandAction> {
         match self.phase {
+            ExecutionPhase::Working if self.idle_watch.is_some_and(|watch| watch.is_due(lease.now)) => {
+                vec![CommandAction::LookAtBackground]
+            }
             ExecutionPhase::AwaitingLeftovers { until } | ExecutionPhase::TerminatingIdle { until }
                 if lease.now >= until =>
             {

@@ -212,6 +212,42 @@ fn signal_to_the_guard_holds_events_back_until_the_program_has_one_too_or_for_a_
 }
 
 #[test]
+fn background_work_has_ended_after_two_looks_in_a_row_that_see_only_idle_programs() {
+    use CommandAction::{Detach, LookAtBackground, ReportIdle};
+    let (idle, working) =
+        (CommandEvent::BackgroundSeen { is_idle: true }, CommandEvent::BackgroundSeen { is_idle: false });
+    let exits = (0, HELD, EXIT_WITH_LEFTOVERS, &[Detach(0), LookAtBackground][..]);
+    let of_job = || CommandExecution::new(POLICY, LeftoverPolicy::Keep);
+
+    assert_steps_of(
+        of_job(),
+        &[
+            exits,
+            (0, HELD, idle, &[]),
+            (100, HELD, Timer, &[LookAtBackground]),
+            (100, HELD, working, &[]),
+            (299, HELD, Timer, &[]),
+            (300, HELD, Timer, &[LookAtBackground]),
+            (300, HELD, idle, &[]),
+            (400, HELD, Timer, &[LookAtBackground]),
+            (400, HELD, idle, &[ReportIdle]),
+            (2_500, HELD, Timer, &[]),
+            (2_500, HELD, MustStop, STOP_LEFTOVERS),
+        ],
+    );
+
+    // Work that is gone because it was cut has not ended by itself.
+    assert_steps_of(
+        of_job(),
+        &[exits, (0, HELD, idle, &[]), (9, HELD, MustStop, STOP_LEFTOVERS), (100, HELD, Timer, &[])],
+    );
+    for cut in [GuardSignalled, SignalledDirectly, CommandEvent::KilledByGuard] {
+        assert_steps_of(of_job(), &[exits, (0, HELD, idle, &[]), (9, HELD, cut, &[]), (100, HELD, idle, &[])]);
+    }
+    assert_steps_of(of_job(), &[exits, (0, HELD, idle, &[]), (100, lost(Deadline), idle, &[])]);
+}
+
+#[test]
 fn leftovers_that_were_signalled_directly_get_no_second_signal_until_they_must_stop() {
     assert_steps_of(
         CommandExecution::new(POLICY, LeftoverPolicy::Keep),
@@ -546,9 +582,10 @@ fn only_failed_checks_in_a_row_stop_a_running_command() {
 fn kept_background_processes_keep_running_and_are_stopped_like_a_command() {
     let mut execution = CommandExecution::new(POLICY, LeftoverPolicy::Keep);
     execution.handle(CommandEvent::Started { pid: 7, has_terminal: false }, &HELD);
-    let rows: [(u64, CommandEvent, &[CommandAction]); 5] = [
-        (0, EXIT_WITH_LEFTOVERS, &[CommandAction::Detach(0)]),
-        (500, Timer, &[]),
+    let rows: [(u64, CommandEvent, &[CommandAction]); 6] = [
+        (0, EXIT_WITH_LEFTOVERS, &[CommandAction::Detach(0), CommandAction::LookAtBackground]),
+        (0, CommandEvent::BackgroundSeen { is_idle: false }, &[]),
+        (500, Timer, &[CommandAction::LookAtBackground]),
         (1_000, MustStop, STOP_LEFTOVERS),
         (2_000, Timer, &[Kill, WarnOfTimeout]),
         (2_010, AllDead, &[Finish(Some(Exited(0)))]),

@@ -81,6 +81,8 @@ pub(crate) struct ProcessTree {
     guard_exit_deadline: Option<Instant>,
     /// The foreground job whose terminal the command has taken over, or shares.
     job: Option<ForegroundJob>,
+    /// The oldest leftover that was no idle program at the last look.
+    working_leftover: Option<Leftover>,
 }
 
 impl ProcessTree {
@@ -157,6 +159,7 @@ impl ProcessTree {
             start_error: None,
             guard_exit_deadline: None,
             job,
+            working_leftover: None,
         };
         tree.set_kill_deadline(kill_at()).await;
         Ok(tree)
@@ -240,6 +243,20 @@ impl ProcessTree {
         #[cfg(target_os = "linux")]
         let leftovers = super::descendants::with_input_writers(leftovers);
         leftovers
+    }
+
+    /// Whether processes are left, and each of them is an [idle program](Leftover::only_waits).
+    pub(crate) async fn has_only_idle_programs(&mut self) -> bool {
+        // Many runs may have background processes, and a list of the leftovers reads the whole process table.
+        #[cfg(target_os = "linux")]
+        if self.working_leftover.as_ref().is_some_and(super::descendants::runs_same_program) {
+            return false;
+        }
+
+        let leftovers = self.leftovers().await;
+        let working = leftovers.iter().filter(|leftover| !leftover.only_waits());
+        self.working_leftover = working.min_by_key(|leftover| leftover.start_order).cloned();
+        !leftovers.is_empty() && self.working_leftover.is_none()
     }
 
     /// Sends SIGTERM to one of the [`leftovers`](Self::leftovers). Call it right after listing them, because the kernel
