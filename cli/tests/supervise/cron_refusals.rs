@@ -38,7 +38,7 @@ fn zone_below_the_last_job_is_refused() {
 
 #[test]
 fn job_that_is_commented_out_below_its_options_is_refused() {
-    for comment in ["# 0 2 * * * ./bill", "# DISABLED 0 2 * * * bill", "# @reboot bill"] {
+    for comment in ["# 0 2 * * * ./bill", "# paused by Bob: 0 2 * * * exec /opt/bill", "# @reboot bill"] {
         let _case = case!(comment);
         assert_refused(&format!("#: name=bill\n{comment}\n@hourly true"), 2, "write ##:");
     }
