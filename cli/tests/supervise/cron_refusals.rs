@@ -1,6 +1,6 @@
 //! `cron` refuses a crontab whose jobs would run at times, or with options, that its author may not have meant.
 
-use dynamo_elector_rig::checks::{assert_contains, case};
+use dynamo_elector_rig::checks::{assert_contains, assert_lacks, case};
 use dynamo_elector_rig::cli::{Place, Running, exit, finish, wait_until};
 use rustix::process::Signal;
 
@@ -94,5 +94,19 @@ fn unambiguous_crontab_starts() {
         let (place, _cron) = start_with_variable(crontab, "TZ", zone);
 
         place.wait_for_line("output", "crontab loaded");
+    }
+}
+
+#[test]
+fn job_on_the_line_of_a_zone_or_a_shell_is_refused_and_not_quoted() {
+    for setting in ["CRON_TZ=Asia/Tokyo", "TZ=Asia/Tokyo", "TZ=UTC", "CRON_TZ=", "SHELL=/bin/sh"] {
+        let _case = case!(setting);
+        let place = Place::new();
+        place.write("crontab", &format!("{setting} 0 2 * * * PGPASSWORD=hunter2 ./dump\n@hourly true"));
+
+        let report = place.run("cron crontab --dry-run").ends_with(1).stdout;
+
+        assert_contains(&report, "its own line");
+        assert_lacks(&report, "hunter2");
     }
 }
