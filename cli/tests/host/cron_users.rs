@@ -52,7 +52,7 @@ fn saved_names(place: &Place, file: &str) -> BTreeSet<String> {
 #[test]
 #[ignore = "needs root"]
 fn job_of_another_user_inherits_only_the_listed_variables() {
-    let own = "HOME USER LOGNAME JOB_NAME JOB_RUN_ID JOB_SCHEDULED_AT JOB_ATTEMPT ELECTION_NAME ELECTION_OWNER \
+    let own = "HOME SHELL USER LOGNAME JOB_NAME JOB_RUN_ID JOB_SCHEDULED_AT JOB_ATTEMPT ELECTION_NAME ELECTION_OWNER \
                ELECTION_FENCING_TOKEN DYNAMO_ELECTOR_ANCESTORS OF_CRONTAB";
     let expected: BTreeSet<String> = own.split(' ').chain(PUBLIC.map(|(name, _)| name)).map(str::to_owned).collect();
 
@@ -66,6 +66,23 @@ fn job_of_another_user_inherits_only_the_listed_variables() {
         let log = place.lines("output").join("\n");
         assert_eq!(log.matches("AWS_SECRET_ACCESS_KEY").count(), 1, "{log}");
         assert_lacks(&log, "hunter2");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn job_of_another_user_finds_the_shell_that_runs_it_in_its_variables() {
+    for (setting, options, expected) in
+        [("", &[][..], "/bin/sh"), ("SHELL=/bin/bash", &[], "/bin/bash"), ("", &["--pass-env", "SHELL"], "/bin/zsh")]
+    {
+        let _case = case!(setting, options);
+        let place = place_with_crontab(&format!("{setting}\n@every 1s daemon echo \"is $SHELL\" >> shell"));
+        let mut cron = cron(&place, options);
+        cron.env("SHELL", "/bin/zsh");
+
+        let _cron = place.logged(cron);
+
+        assert_eq!(place.wait_for_line("shell", "is"), format!("is {expected}"));
     }
 }
 
