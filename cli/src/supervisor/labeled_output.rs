@@ -156,17 +156,21 @@ async fn copy(
             tail.add(&[piece, if is_raw { b"" } else { b"\n" }]);
             let printed = label.format_line(stream, piece);
             if batch.len() + printed.len() > PIPE_BUF {
-                printer.print(std::mem::take(&mut batch)).await;
+                print_and_yield(&mut printer, std::mem::take(&mut batch)).await;
             }
             batch.extend(printed);
             rest = after;
         }
-        printer.print(batch).await;
+        print_and_yield(&mut printer, batch).await;
         text.drain(..text.len() - rest.len());
-
-        // A command that floods its pipe must not keep the runtime's only thread from supervising other commands.
-        tokio::task::yield_now().await;
     }
+}
+
+/// A command that floods its pipe must not keep the runtime's only thread from supervising other commands. Labels can
+/// make one read of short lines into megabytes, so each batch yields.
+async fn print_and_yield(printer: &mut CommandPrinter<'_>, batch: Vec<u8>) {
+    printer.print(batch).await;
+    tokio::task::yield_now().await;
 }
 
 /// Waits for output, and appends all that the pipe has to `text`. Returns `true` if no more will be read.
@@ -231,6 +235,32 @@ mod tests {
         tail.add(&[&[0xff; 3 * PIPE_BUF], b"end\n"]);
         assert!(tail.lines().len() <= PIPE_BUF);
         assert!(tail.lines().ends_with("\u{fffd}end\n"));
+    }
+
+    #[tokio::test]
+    async fn flood_of_short_lines_yields_after_a_few_kilobytes() {
+        use std::io::Write;
+
+        use crate::output::command_output::STDOUT;
+
+        let (reader, mut writer) = io::pipe().unwrap();
+        for number in 1..=1_000 {
+            writeln!(writer, "{number}").unwrap();
+        }
+        let (label, tail, progress) =
+            (OutputLabel::Json(Map::new()), OutputTail::default(), CommandProgress::default());
+        let route = OutputRoute { name: String::new(), label: &label, tail: &tail, queues: [&STDOUT; 2] };
+        let printer = CommandPrinter::new(&STDOUT, "", &progress);
+        let pipe = Receiver::from_owned_fd(reader.into()).unwrap();
+        let mut copy = pin!(copy(pipe, printer, "stdout", &route, &progress.dead));
+
+        while tail.lines().is_empty() {
+            assert!(futures::poll!(&mut copy).is_pending());
+            tokio::task::yield_now().await;
+        }
+
+        let formatted: usize = tail.lines().lines().last().unwrap().parse().unwrap();
+        assert!(formatted < 100, "{formatted} lines were formatted at a stretch");
     }
 
     #[test]
