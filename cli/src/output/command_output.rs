@@ -26,6 +26,8 @@ const CHUNK_OVERHEAD_BYTES: usize = 128;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// While the output of a command keeps being dropped, the dropped lines are counted in the log this often.
 const COUNT_PERIOD: Duration = Duration::from_secs(10);
+/// While writes keep failing, their error is logged this often.
+const ERROR_PERIOD: Duration = Duration::from_hours(1);
 /// How often the exit of this program checks whether a queue is written.
 const FINISH_POLL: Duration = Duration::from_millis(5);
 
@@ -83,9 +85,15 @@ impl OutputQueue {
     fn start(&'static self) -> std::io::Result<()> {
         let (sender, chunks) = channel::<Chunk>();
         std::thread::Builder::new().name(self.stream.name().to_owned()).spawn(move || {
+            let mut error_logged_at: Option<Instant> = None;
             for chunk in chunks {
-                // An error is ignored, so that commands keep running if this program's output is a closed pipe.
-                _ = self.stream.write_all(&chunk.text);
+                // Commands keep running if this program's output is a closed pipe, or a full disk.
+                if let Err(error) = self.stream.write_all(&chunk.text)
+                    && error_logged_at.is_none_or(|at| at.elapsed() >= ERROR_PERIOD)
+                {
+                    error_logged_at = Some(Instant::now());
+                    tracing::error!("output of jobs is lost, because {} can't be written: {error}", self.stream.name());
+                }
                 self.unwritten_lines.fetch_sub(count_lines(&chunk.text), Ordering::Relaxed);
             }
         })?;

@@ -239,3 +239,23 @@ fn last_error_waits_for_a_late_reader() {
     assert_eq!(lock.code(), 127);
     assert_contains(lines.join().unwrap().concat(), "no-such-program");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn stdout_that_cannot_be_written_is_one_error_and_stops_no_command() {
+    let full_disk = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let closed_pipe = std::io::pipe().unwrap().1;
+
+    for (stdout, cause) in [(Stdio::from(full_disk), "No space left"), (closed_pipe.into(), "Broken pipe")] {
+        let _case = case!(cause);
+        let place = Place::new();
+        let mut cron = start_job(&place, "seq 5000 && echo >> finished", stdout);
+        place.wait_for_line("output", "command ended");
+
+        cron.signal(Signal::TERM);
+
+        assert_eq!(cron.code(), 0);
+        assert!(has_file(&place, "finished"));
+        assert_eq!(output(&place).matches(&format!("stdout can't be written: {cause}")).count(), 1);
+    }
+}
