@@ -1,5 +1,8 @@
 //! Writes the leader file and the token file, which exist only while this process leads. Programs that
 //! `dynamo-elector` has not started can watch these files.
+//!
+//! A file is first *staged* under a temporary name. The guard that will remove it *publishes* it by a rename, so the file
+//! never exists without that guard, and readers never see a partly written file.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -13,15 +16,12 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use crate::output::{report, report_with_timeout};
-
 /// How long a file operation may take. A limit is needed because a dead network mount blocks forever.
-const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
-const TIMEOUT_MESSAGE: &str = "the file system of --token-file or --leader-file does not respond";
-/// How long an exiting guard waits to log [`TIMEOUT_MESSAGE`] if stderr is blocked.
-const LOG_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT_MESSAGE: &str = "the file system of --token-file or --leader-file does not respond";
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Files and hooks")]
@@ -40,22 +40,40 @@ impl FileOptions {
         self.leader_file.iter().chain(&self.token_file)
     }
 
-    /// Writes the token file before the leader file, so that a program that finds the leader file also finds the token.
-    /// `written` lists the files in the reverse order, for their removal.
-    fn write(&self, token: u64, written: &mut Vec<WrittenFile>) -> anyhow::Result<()> {
+    /// The names of the files, in the order in which the files are removed.
+    pub(super) fn names(&self) -> Vec<FileNames> {
+        self.paths().map(|path| FileNames::of(path)).collect()
+    }
+
+    /// `written` lists the files in the order in which they are removed.
+    fn stage(&self, token: u64, written: &mut Vec<WrittenFile>) -> anyhow::Result<()> {
         written.clear();
-        for (path, text) in [(&self.token_file, format!("{token}\n")), (&self.leader_file, String::new())] {
-            let Some(path) = path.clone() else { continue };
-            let file = replace_atomically(&path, &text).with_context(|| cannot_use(&path))?;
-            written.insert(0, WrittenFile { path, file });
+        for (path, text) in [(&self.leader_file, String::new()), (&self.token_file, format!("{token}\n"))] {
+            let Some(path) = path else { continue };
+            let file = WrittenFile::stage(FileNames::of(path), &text).with_context(|| cannot_use(path))?;
+            written.push(file);
         }
         Ok(())
     }
 }
 
+/// The two paths of a file. Unlike `PathBuf`, `OsString` can be serialized if it is not UTF-8.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct FileNames {
+    staged: OsString,
+    published: OsString,
+}
+
+impl FileNames {
+    fn of(path: &Path) -> Self {
+        Self { staged: temporary_path(path).into(), published: path.into() }
+    }
+}
+
 enum FileRequest {
     Check,
-    Write { token: u64 },
+    Stage { token: u64 },
+    Publish,
     Remove,
 }
 
@@ -80,7 +98,8 @@ impl LeaderFiles {
             for (request, reply) in requests {
                 let result = match request {
                     FileRequest::Check => check_paths(&options),
-                    FileRequest::Write { token } => options.write(token, &mut written),
+                    FileRequest::Stage { token } => options.stage(token, &mut written),
+                    FileRequest::Publish => publish_all(&written),
                     FileRequest::Remove => remove_all(&written),
                 };
                 // Log the error here if the caller is not waiting for the reply.
@@ -95,8 +114,14 @@ impl LeaderFiles {
         Ok(files)
     }
 
-    pub(crate) async fn write(&self, token: u64) -> anyhow::Result<()> {
-        self.request(FileRequest::Write { token }).await
+    pub(super) async fn stage(&self, token: u64) -> anyhow::Result<()> {
+        self.request(FileRequest::Stage { token }).await
+    }
+
+    /// Writes and publishes the files, for a term in which no guard can do so.
+    pub(super) async fn write_without_guard(&self, token: u64) -> anyhow::Result<()> {
+        self.stage(token).await?;
+        self.request(FileRequest::Publish).await
     }
 
     pub(crate) async fn remove(&self) {
@@ -129,30 +154,77 @@ impl Drop for RemoveOnDrop<'_> {
 }
 
 /// A file that was written for the current term. It is kept open, so that no other file can reuse its inode number.
-struct WrittenFile {
-    path: PathBuf,
+pub(super) struct WrittenFile {
+    names: FileNames,
     file: File,
 }
 
 impl WrittenFile {
+    fn stage(names: FileNames, text: &str) -> io::Result<Self> {
+        let staged = Path::new(&names.staged);
+        remove_if_exists(staged)?;
+        // `create_new` does not follow a symbolic link, which another user may have put at this path.
+        let mut file = File::create_new(staged)?;
+        // The lock shows other processes that the writer is alive. Errors are ignored, as some file systems have no locks.
+        _ = file.try_lock();
+
+        if let Err(error) = file.write_all(text.as_bytes()) {
+            _ = fs::remove_file(staged);
+            return Err(error);
+        }
+        Ok(Self { names, file })
+    }
+
+    /// Opens a file that the supervisor has staged. `None` if the supervisor has removed it because the term is over.
+    pub(super) fn open_staged(names: FileNames) -> anyhow::Result<Option<Self>> {
+        match File::open(&names.staged) {
+            Ok(file) => Ok(Some(Self { names, file })),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| cannot_use(names.published.as_ref())),
+        }
+    }
+
+    /// Does nothing if the file has been removed because the term is over.
+    fn publish(&self) -> io::Result<()> {
+        match fs::rename(&self.names.staged, &self.names.published) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Removes the staged file first, so that a guard can't publish it afterwards.
+    pub(super) fn remove(&self) -> anyhow::Result<()> {
+        let staged = self.remove_at(self.names.staged.as_ref());
+        let published = self.remove_at(self.names.published.as_ref());
+        published.and(staged).with_context(|| cannot_remove(self.names.published.as_ref()))
+    }
+
     /// Removes the file unless it has been replaced, because the next leader may run on this machine and use this path.
-    fn remove(&self) -> io::Result<()> {
-        let found = match fs::symlink_metadata(&self.path) {
+    fn remove_at(&self, path: &Path) -> io::Result<()> {
+        let found = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             found => found?,
         };
         let ours = self.file.metadata()?;
 
         let is_same_file = found.dev() == ours.dev() && found.ino() == ours.ino();
-        if is_same_file { remove_if_exists(&self.path) } else { Ok(()) }
+        if is_same_file { remove_if_exists(path) } else { Ok(()) }
     }
+}
+
+/// Publishes the token file before the leader file, so that a program that finds the leader file also finds the token.
+pub(super) fn publish_all(files: &[WrittenFile]) -> anyhow::Result<()> {
+    for file in files.iter().rev() {
+        file.publish().with_context(|| cannot_use(file.names.published.as_ref()))?;
+    }
+    Ok(())
 }
 
 /// Tries to remove every file, even after a failure, and returns the first error.
 fn remove_all(files: &[WrittenFile]) -> anyhow::Result<()> {
     let mut first_error = None;
     for file in files {
-        if let Err(error) = file.remove().with_context(|| cannot_remove(&file.path)) {
+        if let Err(error) = file.remove() {
             first_error.get_or_insert(error);
         }
     }
@@ -165,23 +237,6 @@ fn cannot_remove(path: &Path) -> String {
 
 fn cannot_use(path: &Path) -> String {
     format!("can't use {}", path.display())
-}
-
-/// Writes a temporary file and renames it to `path`, so that readers never see a partly written file.
-fn replace_atomically(path: &Path, text: &str) -> io::Result<File> {
-    let temporary = temporary_path(path);
-    remove_if_exists(&temporary)?;
-    // `create_new` does not follow a symbolic link, which another user may have put at this path.
-    let mut file = File::create_new(&temporary)?;
-    // The lock shows other processes that the writer is alive. Errors are ignored, as some file systems have no locks.
-    _ = file.try_lock();
-
-    let result = file.write_all(text.as_bytes()).and_then(|()| fs::rename(&temporary, path));
-    if let Err(error) = result {
-        _ = fs::remove_file(&temporary);
-        return Err(error);
-    }
-    Ok(file)
 }
 
 /// Returns a path in the same folder as `path`, so that a rename is atomic, with a name that no user's file has.
@@ -227,51 +282,6 @@ fn check_path(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the current term's files for a guard, and returns a function that removes them. The function returns after
-/// [`FILE_SYSTEM_TIMEOUT`] even if the file system blocks, because the guard must exit soon.
-pub(crate) fn prepare_file_removal(paths: Vec<OsString>) -> anyhow::Result<impl FnOnce()> {
-    let has_files = !paths.is_empty();
-    // Each channel signals one event, by dropping its sender.
-    let (request_removal, removal_requested) = mpsc::channel::<()>();
-    let (finish_removal, removal_finished) = mpsc::channel::<()>();
-
-    let open_and_remove = move || {
-        let open = |path: PathBuf| match File::open(&path) {
-            Ok(file) => Ok(WrittenFile { path, file }),
-            Err(error) => Err((path, error)),
-        };
-        let files: Vec<_> = paths.into_iter().map(PathBuf::from).map(open).collect();
-        _ = removal_requested.recv();
-
-        let mut errors = Vec::new();
-        for file in files {
-            let result = match file {
-                Ok(file) => file.remove().with_context(|| cannot_remove(&file.path)),
-                Err((_, error)) if error.kind() == ErrorKind::NotFound => Ok(()),
-                Err((path, error)) => Err(error).with_context(|| cannot_remove(&path)),
-            };
-            errors.extend(result.err());
-        }
-
-        // Errors are logged only after all removals, because a write to stderr may block.
-        for error in &errors {
-            report(format_args!("{error:#}"));
-        }
-        drop(finish_removal);
-    };
-    // Most commands have no files, so their guard needs no second thread.
-    if has_files {
-        thread::Builder::new().spawn(open_and_remove).context("can't start the thread that removes files")?;
-    }
-
-    Ok(move || {
-        drop(request_removal);
-        if removal_finished.recv_timeout(FILE_SYSTEM_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-            report_with_timeout(TIMEOUT_MESSAGE, LOG_TIMEOUT);
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -280,7 +290,7 @@ mod tests {
     #[tokio::test]
     async fn write_times_out_if_the_file_system_blocks() {
         let (sender, _requests) = mpsc::channel();
-        let error = LeaderFiles(Some(sender)).write(1).await.unwrap_err();
+        let error = LeaderFiles(Some(sender)).stage(1).await.unwrap_err();
         assert!(error.to_string().contains("does not respond"), "{error}");
     }
 }

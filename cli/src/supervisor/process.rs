@@ -29,6 +29,7 @@ mod group;
 mod guard;
 mod guard_handle;
 mod guard_kind;
+mod guarded_files;
 mod handshake;
 mod helper_process;
 mod kill_deadline;

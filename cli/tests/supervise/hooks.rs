@@ -64,6 +64,29 @@ fn killed_program_leaves_no_files() {
 }
 
 #[test]
+fn program_that_is_killed_or_suspended_just_as_a_file_appears_leaves_no_files() {
+    for verb in ["run e FILES -- sleep 100", "cron e crontab FILES", "serve e --listen 127.0.0.1:0 FILES"] {
+        for signal in [Signal::KILL, Signal::STOP] {
+            let _case = case!(verb, signal);
+            let place = Place::new();
+            place.write("crontab", "@manually true\n");
+            let options = format!("--timing aggressive {}", FILE_OPTIONS.join(" "));
+            let mut program = place.logged(place.command(&verb.replace("FILES", &options)));
+
+            // The pauses of `wait_until` would miss the moment.
+            while term_files(&place) == NO_FILES {
+                assert!(program.0.try_wait().unwrap().is_none(), "the program has exited");
+                std::thread::sleep(Duration::from_micros(50));
+            }
+            program.signal(signal);
+
+            let is_left = |name: &String| BOTH_FILES.iter().any(|file| name.starts_with(file));
+            wait_until("the guard to remove the files", || !file_names(&place).iter().any(is_left));
+        }
+    }
+}
+
+#[test]
 fn files_of_stopped_program_are_gone_before_next_term() {
     let place = Place::new();
     let leader = place.supervise(&FILE_OPTIONS, "echo >> started; sleep 100");

@@ -5,7 +5,6 @@
 //!
 //! Both [kinds of guard](GuardKind) run this code. They differ only in how they find the command's descendants.
 
-use std::ffi::OsString;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -27,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::descendants::{kill_descendants, open_proc, signal_descendants};
 use super::group::{PROBE_INTERVAL, ProcessGroup, are_all_dead, kill_groups};
 use super::guard_kind::GuardKind;
+use super::guarded_files::GuardedFiles;
 use super::handshake::greet_supervisor;
 use super::helper_process::HelperProcess;
 use super::kill_deadline::KillDeadline;
@@ -38,7 +38,8 @@ use super::start_error::{SHORTAGE_EXIT_CODE, TemporaryStartError};
 use super::terminal::{ForegroundJob, KeySignalPipe, ask_leader_to_end, start_leader};
 use crate::exit;
 use crate::output::{report, report_with_timeout};
-use crate::supervisor::files::prepare_file_removal;
+use crate::supervisor::clock::boot_time;
+use crate::supervisor::files::FileNames;
 use crate::supervisor::signals::{hold_signals, take_pending_stop_signal};
 
 /// The largest number of children that the guard reaps between two checks of the deadline.
@@ -54,8 +55,8 @@ const EXIT_LOG_TIMEOUT: Duration = Duration::from_millis(100);
 /// The settings with which the supervisor starts a guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct GuardProcess {
-    /// Files to remove once the command is dead. Unlike `PathBuf`, `OsString` can be serialized if it is not UTF-8.
-    pub(super) remove: Vec<OsString>,
+    /// Files to publish before the command starts, and to remove once it is dead.
+    pub(super) files: Vec<FileNames>,
     /// The terminal's foreground job. The command takes the terminal from this job, or joins the job if it is shared.
     pub(super) job: Option<ForegroundJob>,
     pub(super) setup: CommandSetup,
@@ -73,8 +74,8 @@ impl HelperProcess for GuardProcess {
     fn run(mut self) -> ExitCode {
         // A service manager may signal all processes at once. The guard must survive, so that the command can drain.
         hold_signals();
-        let remove_files = match prepare_file_removal(std::mem::take(&mut self.remove)) {
-            Ok(remove_files) => remove_files,
+        let files = match GuardedFiles::open(std::mem::take(&mut self.files)) {
+            Ok(files) => files,
             Err(error) => {
                 report(format_args!("the guard has failed: {error:#}"));
                 return ExitCode::from(exit::FAILED);
@@ -89,14 +90,14 @@ impl HelperProcess for GuardProcess {
             keys: KeySignalPipe::default(),
             foreground: None,
         };
-        let result = catch_unwind(AssertUnwindSafe(|| guard_command(&self, &mut processes, &mut releaser)));
+        let result = catch_unwind(AssertUnwindSafe(|| guard_command(&self, &files, &mut processes, &mut releaser)));
 
         // Kill the processes after an error or a panic too, because they must not run without a guard.
         processes.kill(|_| {});
         if let Some(releaser) = &releaser {
             releaser.mark_tree_dead();
         }
-        remove_files();
+        files.remove();
         let released = releaser.map_or(Ok(()), LeaseReleaser::release_if_last);
 
         if let Ok(Ok(Some(killed_at))) = result
@@ -122,6 +123,7 @@ impl HelperProcess for GuardProcess {
 /// If the command was still running at the deadline, returns the time by which all its processes were dead.
 fn guard_command(
     options: &GuardProcess,
+    leader_files: &GuardedFiles,
     processes: &mut GuardedProcesses,
     releaser: &mut Option<LeaseReleaser>,
 ) -> anyhow::Result<Option<Timestamp>> {
@@ -148,6 +150,9 @@ fn guard_command(
 
     // The command must never run without a deadline, so wait for the first deadline before starting it.
     let first_deadline = supervisor.read_first_deadline()?;
+    if boot_time() < first_deadline {
+        leader_files.publish()?;
+    }
     let (mut deadline, started) = match processes.start(options, first_deadline) {
         Ok(started) => started,
         Err(error) if processes.command.is_some() => return Err(error),

@@ -101,15 +101,13 @@ impl ProcessTree {
 
         // Only the main command gets the terminal.
         let job = if command.kind == CommandKind::Main { ForegroundJob::current() } else { None };
-        let mut files_to_remove = Vec::new();
-        if matches!(command.kind, CommandKind::Main | CommandKind::FileGuard) {
-            files_to_remove.extend(command.files.paths().map(|path| path.as_os_str().to_owned()));
-        }
+        let guards_files = matches!(command.kind, CommandKind::Main | CommandKind::FileGuard);
+        let files = if guards_files { command.files.names() } else { Vec::new() };
 
         // Register the tree before its guard starts, so that no other guard can release the lease while the tree lives.
         let registration = lease.map(ReleaseOnCrash::register).transpose()?.map(Arc::new);
         let guard = GuardProcess {
-            remove: files_to_remove,
+            files,
             job,
             setup: CommandSetup::of(command),
             lease: registration.as_deref().map(TreeRegistration::options),
