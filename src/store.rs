@@ -50,6 +50,7 @@ mod format {
 
 /// Side records: further items in the lock table, whose keys are the key of a lock or an election with a suffix.
 mod side_records {
+    pub(super) mod attribute_record;
     #[cfg(feature = "shards")]
     pub(super) mod checkpoint;
     pub(super) mod fence_record;
@@ -75,6 +76,7 @@ pub(crate) use format::record::StoredItem;
 pub(crate) use format::recorded_end::RecordedEnd;
 pub(crate) use format::schema::Schema;
 pub(crate) use instruct::Instruct;
+pub use side_records::attribute_record::AttributeWrite;
 #[cfg(feature = "shards")]
 pub(crate) use side_records::checkpoint::{CheckpointWrite, StoredCheckpoint, StoredFailure};
 pub(crate) use side_records::fence_record::Seal;

@@ -47,6 +47,27 @@ async fn displaced_keys_do_not_run_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_archive_has_the_attributes_of_a_released_lock() {
+    let place = Place::with_table();
+    store_keys(&place, 0..100).await;
+
+    place.run("lock billing --once 100 -- true").ok();
+
+    let table = Embedded::open(place.file()).unwrap().client();
+    let read = table.get_item().table_name("locks").key("key", AttributeValue::S(ARCHIVE.to_owned()));
+    let item = read.send().await.unwrap().item.unwrap();
+    let mut names: Vec<&str> = item.keys().map(String::as_str).collect();
+    names.sort_unstable();
+    assert_eq!(
+        names.join(" "),
+        "isReleased key leaseDuration onceArchive onceHashes onceWrite ownerName recordVersionNumber"
+    );
+    let texts = ["ownerName", "leaseDuration", "isReleased"].map(|name| item[name].as_s().unwrap().as_str());
+    assert_eq!(texts, ["lock --once", "1000", "1"]);
+    assert_eq!(item["onceWrite"], item["recordVersionNumber"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stored_hashes_keep_their_meaning() {
     const START_OF_SHA_256_OF_ABC: [u8; 8] = [0xba, 0x78, 0x16, 0xbf, 0x8f, 0x01, 0xcf, 0xea];
     let place = Place::with_table();

@@ -133,12 +133,7 @@ impl CompletedKeys {
     }
 
     /// Adds the keys that a new key displaces to the archive. Returns the archive's id, unless no key is displaced.
-    async fn archive(
-        &self,
-        store: &StoreOptions,
-        locks: &LockClient,
-        name: &str,
-    ) -> Result<Option<String>, ArchiveError> {
+    async fn archive(&self, locks: &LockClient, name: &str) -> Result<Option<String>, ArchiveError> {
         let displaced = self.displaced(MAX_KEYS);
         if displaced.is_empty() {
             return Ok(None);
@@ -146,7 +141,7 @@ impl CompletedKeys {
 
         let mut archive = KeyArchive::read(locks, name, self.archive_id.as_deref()).await?;
         archive.add(displaced);
-        archive.write(store).await.map(Some)
+        archive.write(locks).await.map(Some)
     }
 
     /// Returns the JSON to store after `new_key` has completed. The oldest keys beyond `limit` are left out.
@@ -182,7 +177,7 @@ pub(super) async fn store_key_and_release(
     let completed = CompletedKeys::of_lock(&lock)?;
 
     // The archive is written first, so that a displaced key is in one of the two records at any time.
-    let (archive_id, limit) = match completed.archive(store, locks, lock.key().partition()).await {
+    let (archive_id, limit) = match completed.archive(locks, lock.key().partition()).await {
         Ok(archive_id) => (archive_id, MAX_KEYS),
         Err(denied @ ArchiveError::Denied(_)) => {
             tracing::error!("only the last {MAX_KEYS} keys of --once are kept, so older keys can run again: {denied}");

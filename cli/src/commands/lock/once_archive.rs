@@ -7,14 +7,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use dynamo_elector::aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use dynamo_elector::aws_sdk_dynamodb::types::AttributeValue;
-use dynamo_elector::{ErrorKind, LockClient, LockRecord};
+use dynamo_elector::{AttributeWrite, ErrorKind, LockClient, LockRecord};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::connect::StoreOptions;
 use crate::output::escape;
 pub(crate) use crate::view::once_record::SUFFIX;
 use crate::view::once_record::{OWNER, is_archive};
@@ -47,8 +45,7 @@ pub(super) struct KeyArchive {
     id: String,
     /// The concatenated hashes, oldest first.
     hashes: Vec<u8>,
-    has_record: bool,
-    last_write: Option<AttributeValue>,
+    record: Option<LockRecord>,
 }
 
 fn hash(key: &str) -> Vec<u8> {
@@ -83,7 +80,7 @@ impl KeyArchive {
             Some(AttributeValue::B(hashes)) if is_current => hashes.as_ref().to_vec(),
             _ => Vec::new(),
         };
-        Ok(Self { key, id, hashes, has_record: record.is_some(), last_write: attribute(WRITE_ATTRIBUTE).cloned() })
+        Ok(Self { key, id, hashes, record })
     }
 
     pub(super) fn contains(&self, key: &str) -> bool {
@@ -106,37 +103,17 @@ impl KeyArchive {
 
     /// Stores the archive, and returns its id. The write requires that the record is as it was read, or that this write
     /// was applied already. So a delayed write can't overwrite the keys of a later holder.
-    pub(super) async fn write(self, store: &StoreOptions) -> Result<String, ArchiveError> {
-        let text = |text: &str| AttributeValue::S(text.to_owned());
-        let write = text(&Uuid::new_v4().to_string());
-        let mut update = store.update(&self.key).await?;
+    pub(super) async fn write(self, locks: &LockClient) -> Result<String, ArchiveError> {
+        let attributes = vec![
+            (ID_ATTRIBUTE, AttributeValue::S(self.id.clone())),
+            (HASHES_ATTRIBUTE, AttributeValue::B(self.hashes.into())),
+        ];
+        let write = AttributeWrite { seen: self.record, owner: OWNER, marker: WRITE_ATTRIBUTE, attributes };
 
-        let mut changes = format!("SET {ID_ATTRIBUTE} = :id, {HASHES_ATTRIBUTE} = :hashes, {WRITE_ATTRIBUTE} = :write");
-        let is_unchanged = if !self.has_record {
-            // Other clients fail to list a table whose items lack a lock's attributes.
-            changes += ", ownerName = :owner, leaseDuration = :lease, recordVersionNumber = :write, isReleased = :one";
-            update = update
-                .expression_attribute_values(":owner", text(OWNER))
-                .expression_attribute_values(":lease", text("1000"))
-                .expression_attribute_values(":one", text("1"));
-            "attribute_not_exists(recordVersionNumber)".to_owned()
-        } else if let Some(last_write) = self.last_write {
-            update = update.expression_attribute_values(":found", last_write);
-            format!("{WRITE_ATTRIBUTE} = :found")
-        } else {
-            format!("attribute_exists(recordVersionNumber) AND attribute_not_exists({WRITE_ATTRIBUTE})")
-        };
-
-        let request = update
-            .update_expression(changes)
-            .expression_attribute_values(":id", text(&self.id))
-            .expression_attribute_values(":hashes", AttributeValue::B(self.hashes.into()))
-            .expression_attribute_values(":write", write)
-            .condition_expression(format!("{is_unchanged} OR {WRITE_ATTRIBUTE} = :write"));
         let failure = || format!("can't write {}", escape(&self.key));
-        match timeout(REQUEST_TIMEOUT, request.send()).await.with_context(failure)? {
-            Ok(_) => Ok(self.id),
-            Err(error) if error.code() == Some("AccessDeniedException") => Err(ArchiveError::Denied(escape(&self.key))),
+        match timeout(REQUEST_TIMEOUT, locks.write_attributes(&self.key, write)).await.with_context(failure)? {
+            Ok(()) => Ok(self.id),
+            Err(error) if error.kind() == ErrorKind::AccessDenied => Err(ArchiveError::Denied(escape(&self.key))),
             Err(error) => Err(anyhow::Error::new(error).context(failure()).into()),
         }
     }
