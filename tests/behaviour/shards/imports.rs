@@ -80,7 +80,7 @@ async fn store_checkpoint(group: &ScriptedGroup, fencing_token: u64, sequence_nu
     put(group.engine(), &item).await;
 }
 
-/// Release db16f753 imports with the fencing token 1 and the number 0.
+/// A table may hold an import with the fencing token 1 and the number 0, as older releases store it.
 #[tokio::test(start_paused = true)]
 async fn stored_import_can_be_corrected() {
     let (group, _started) = handing_out().await;

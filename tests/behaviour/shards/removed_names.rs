@@ -18,7 +18,7 @@ enum Step {
     SaveByOwner,
     SetCheckpoint,
     DeleteCheckpoint,
-    /// Leaves the checkpoint as after a removal by release db16f753.
+    /// Leaves the checkpoint without the mark of a removal, which older releases do not write.
     DropMark,
 }
 
