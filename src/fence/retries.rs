@@ -10,6 +10,7 @@ use aws_sdk_dynamodb::operation::put_item::PutItemError;
 use aws_sdk_dynamodb::operation::transact_write_items::TransactWriteItemsError;
 use aws_sdk_dynamodb::operation::update_item::UpdateItemError;
 use aws_sdk_dynamodb::types::CancellationReason;
+use hyper_util::client::legacy::Error as HttpClientError;
 
 use crate::error::Error;
 
@@ -17,10 +18,6 @@ const MAX_ATTEMPTS: u32 = 8;
 
 /// DynamoDB's code for a part of a transaction that has met another transaction.
 const CONFLICT: &str = "TransactionConflict";
-
-/// The message of the SDK's HTTP client for a connection that could not be opened. That error's type is not public in
-/// the SDK, so only its text identifies it.
-const NOT_CONNECTED: &str = "client error (Connect)";
 
 /// What a second attempt does if the first one was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,13 +102,14 @@ fn was_rejected(context: &InterceptorContext) -> bool {
     context.response().is_some_and(|response| matches!(response.status().as_u16(), 400 | 409))
 }
 
-/// Whether the attempt has failed before it had a connection.
+/// Whether the attempt has failed before it had a connection. Only hyper-util, the SDK's HTTP client, tells that. With
+/// any other client, the request counts as sent.
 fn was_never_sent(context: &InterceptorContext) -> bool {
     let Some(Err(error)) = context.output_or_error() else { return false };
     let Some(error) = error.as_connector_error() else { return false };
 
     let mut sources = std::iter::successors(std::error::Error::source(error), |error| error.source());
-    sources.any(|source| source.to_string() == NOT_CONNECTED)
+    sources.any(|source| source.downcast_ref().is_some_and(HttpClientError::is_connect))
 }
 
 /// One reason per part of a cancelled transaction. The list is empty for any other error.
