@@ -13,6 +13,8 @@ mod protocol;
 mod timing;
 
 #[cfg(test)]
+mod alerts;
+#[cfg(test)]
 #[allow(dead_code, reason = "the simulator uses the rest")]
 #[path = "../../src/client.rs"]
 mod client;

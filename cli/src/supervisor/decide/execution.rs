@@ -97,12 +97,9 @@ impl LeaseSnapshot {
     }
 
     fn may_have_another_holder(&self) -> bool {
-        use EndReason::{ClockWentBack, RecordGone, ReleasedByAnother, TakenOver, TokenRegressed};
-
-        let is_lost_early = matches!(
-            self.end_reason,
-            Some(TakenOver | ReleasedByAnother | RecordGone | TokenRegressed | ClockWentBack)
-        );
+        // These two ends only stop the renewals, so the lease protects the command until the deadline.
+        let lasts_until_deadline = matches!(self.end_reason, Some(EndReason::Deadline | EndReason::KeeperFailed));
+        let is_lost_early = self.end_reason.is_some_and(EndReason::is_forced) && !lasts_until_deadline;
         self.now >= self.deadline || is_lost_early
     }
 }

@@ -295,6 +295,25 @@ fn time_after_sigterm_ends_with_the_lease_and_changes_no_outcome() {
 }
 
 #[test]
+fn forced_end_kills_immediately_unless_the_lease_lasts_until_its_deadline() {
+    use EndReason::{ClockWentBack, KeeperFailed, RecordGone, ReleasedByAnother, TokenRegressed};
+
+    let is_killed = |lease: LeaseSnapshot| {
+        let mut execution = CommandExecution::new(POLICY, LeftoverPolicy::Kill);
+        execution.handle(CommandEvent::Started { pid: 7, has_terminal: false }, &HELD);
+        [MustStop, Timer].into_iter().any(|event| execution.handle(event, &lease).contains(&Kill))
+    };
+
+    for reason in [TakenOver, ReleasedByAnother, RecordGone, TokenRegressed, ClockWentBack] {
+        assert!(is_killed(lost(reason)), "{reason}");
+    }
+    for reason in [Deadline, KeeperFailed] {
+        assert!(!is_killed(lost(reason)), "{reason}");
+    }
+    assert!(!is_killed(LeaseSnapshot { end_reason: Some(Resigned), ..HELD }));
+}
+
+#[test]
 fn stop_at_the_end_of_the_wait_leaves_time_after_its_signal() {
     let of_lock = |policy| CommandExecution::new(policy, LeftoverPolicy::MustFinish(ms(1_000)));
     let exits = (0, HELD, EXIT_WITH_LEFTOVERS, &[TakeTerminal][..]);

@@ -249,7 +249,6 @@ impl Trace {
         async move {
             self.log.wait_for(caller, Event::Released).await;
             check_eq(caller, &self.log.end_of_first_term()[..], order, "the order of events");
-            check_eq(caller, alert_names(reason), reason.is_forced(), "whether the alert LocksLost names the reason");
 
             let status = self.elector.status().latest();
             check_eq(caller, status.last_end, Some(reason), "`last_end` in the status");
@@ -311,13 +310,6 @@ fn check_eq<T: PartialEq + Debug>(caller: Caller, actual: T, expected: T, what: 
     if actual != expected {
         caller.fail(format_args!("{what} is wrong\n  actual: {actual:?}\nexpected: {expected:?}"));
     }
-}
-
-/// Whether the alert LocksLost fires for leases that end for `reason`.
-fn alert_names(reason: EndReason) -> bool {
-    let alerts = include_str!("../../../../observability/alerts.yml");
-    let locks_lost = alerts.lines().find(|line| line.contains("dynamodb_locks_ended_total")).unwrap();
-    locks_lost.split(['"', '|']).any(|text| text == reason.as_str())
 }
 
 /// A service that works until it is cancelled or gets a command, and then takes 300 ms to stop.
