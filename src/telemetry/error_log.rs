@@ -16,6 +16,10 @@ macro_rules! log_error {
         tracing::error!(target: $target, $($field = $value,)+ $($detail,)? $message);
         $crate::telemetry::error_log::print_without_subscriber($message, &[$((stringify!($field), &$value)),+]);
     }};
+    (name: $name:literal, $message:literal, $($field:ident = $value:expr),+ $(,)?) => {{
+        tracing::error!(name: $name, $($field = $value,)+ $message);
+        $crate::telemetry::error_log::print_without_subscriber($message, &[$((stringify!($field), &$value)),+]);
+    }};
     ($message:literal, $($fields:tt)+) => {
         log_error!(target: module_path!(), $message, $($fields)+)
     };

@@ -1,7 +1,7 @@
 //! The text log format: one short line for each event, worded for a user of the command line.
 //!
-//! The library's events mention Rust callbacks and carry fields for programs, so this module rewords the common events.
-//! The JSON log keeps the original messages and fields.
+//! The library's events mention Rust callbacks and carry fields for programs, so this module rewords the common events,
+//! which it knows by their names. The JSON log keeps the original messages and fields.
 
 use std::fmt::{self, Write};
 use std::time::Duration;
@@ -25,7 +25,7 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut line: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        let Some(text) = fields.into_line() else { return Ok(()) };
+        let Some(text) = fields.into_line(event.metadata().name()) else { return Ok(()) };
         writeln!(line, "{:.3} {:>5} {}", jiff::Timestamp::now(), event.metadata().level(), escape(&text))
     }
 }
@@ -65,61 +65,61 @@ impl EventFields {
     }
 
     /// Formats the event as "NAME: what happened". Returns `None` for an event that another log line covers already.
-    fn into_line(mut self) -> Option<String> {
+    fn into_line(mut self, event_name: &str) -> Option<String> {
         let subject = self.take("name").or_else(|| self.take("key"));
         let message = self.take_text("message");
         let why = self.take("why").map(|why| reword_for_cli(&why));
 
-        let text = match message.as_str() {
+        let text = match event_name {
             // This event is redundant: a follower logs which leader it waits for, and a leader logs that it leads.
-            "leader changed" => return None,
+            "leader_changed" => return None,
             "elected" => format!("leading, token {}", self.take_text("token")),
-            "leadership ends" => {
+            "term_ended" => {
                 format!("the term ends after {}: {}", self.take_duration("term_seconds"), self.end_reason())
             }
-            "leadership lost" => {
+            "term_lost" => {
                 format!("the lead is lost after {}: {}", self.take_duration("term_seconds"), self.loss_reason(why))
             }
-            "the leader's term was released by force" => format!(
+            "term_released_by_force" => format!(
                 "the term of {} was released by force, as by `unlock`; if that process is alive, its work overlaps with \
                  the next term until it notices",
                 self.take_text("leader")
             ),
-            "lock lost" => {
+            "lock_lost" => {
                 format!("the lock is lost after {}: {}", self.take_duration("held_seconds"), self.loss_reason(why))
             }
-            "lease released" if self.has("outcome", "already_gone") => "the lease had already ended".to_owned(),
-            "lease released" => "released".to_owned(),
-            "lease not released: it ends by expiry" | "lock not released: its lease ends by expiry" => {
+            "lease_released" if self.has("outcome", "already_gone") => "the lease had already ended".to_owned(),
+            "lease_released" => "released".to_owned(),
+            "release_unconfirmed" => {
                 with_last_error("no release was confirmed, so the lease has expired or will expire", why)
             }
             // This event is redundant, because `cron` logs an error of its own for missed runs.
-            "occurrences missed" if self.has("reason", "late") => return None,
-            "run has not started; it is put back" => {
+            "occurrences_missed" if self.has("reason", "late") => return None,
+            "run_put_back" => {
                 format!(
                     "{}@{} is put back: its command had not started yet",
                     self.take_text("job"),
                     self.take_text("run")
                 )
             }
-            "run interrupted; it is tried again" => {
+            "interrupted_run_retried" => {
                 self.describe_retry("was interrupted, because its leader crashed, stopped or lost the lead")
             }
-            "run failed; it is tried again" => self.describe_retry(&format!("failed: {}", why.unwrap_or_default())),
-            "a request for the record of a job failed; retrying" => {
+            "failed_run_retried" => self.describe_retry(&format!("failed: {}", why.unwrap_or_default())),
+            "job_request_failed" => {
                 format!("jobs are waiting for the table: {}", why.unwrap_or_default())
             }
-            "shards did not stop in time: return and drop each handle when cancelled" => {
+            "shards_dropped" => {
                 format!("the commands of {} shards have not stopped in time", self.take_text("number"))
             }
-            "an operator has instructed the election" => self.describe_instruction(why),
+            "instructed" => self.describe_instruction(why),
             "paused" => "not campaigning".to_owned(),
             "resumed" => "campaigning".to_owned(),
-            "a callback failed" | "this is probably not intended" => why.unwrap_or_default(),
-            "the store fails; retrying" => {
+            "callback_failed" | "advice" => why.unwrap_or_default(),
+            "store_failed" => {
                 format!("requests to the table are failing, retrying: {}", why.unwrap_or_default())
             }
-            "the store answers again" => "the table responds again".to_owned(),
+            "store_recovered" => "the table responds again".to_owned(),
             _ => self.with_remaining_fields(message, why),
         };
 
@@ -178,5 +178,30 @@ fn with_last_error(text: &str, last_error: Option<String>) -> String {
     match last_error {
         Some(error) => format!("{text}; last error: {error}"),
         None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    /// The text of each string literal in `code`.
+    fn literals(code: &str) -> impl Iterator<Item = &str> {
+        code.split('"').skip(1).step_by(2)
+    }
+
+    #[test]
+    fn reworded_events_are_those_that_the_library_names() {
+        let (_, arms) = include_str!("text_log.rs").split_once("match event_name {").unwrap();
+        let (arms, _) = arms.split_once(" _ => ").unwrap();
+        let patterns = arms.lines().filter_map(|line| line.split_once(" => ")).map(|(pattern, _)| pattern);
+        let without_guards = patterns.filter_map(|pattern| pattern.split(" if ").next());
+        let reworded: BTreeSet<&str> = without_guards.flat_map(literals).collect();
+
+        let events = include_str!("../../../src/telemetry/trace.rs").split("name: \"").skip(1);
+        let named: BTreeSet<&str> = events.filter_map(|event| event.split('"').next()).collect();
+
+        assert!(!reworded.is_empty());
+        assert_eq!(reworded, named);
     }
 }
