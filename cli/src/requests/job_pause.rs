@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use dynamo_elector::Error;
 use dynamo_elector::schedule::{JobPause, JobStatus, PauseStatus, RunState, RunStatus};
-use dynamo_elector::{Error, ErrorKind};
 use tokio::time::Instant;
 
 use super::outcome::{OutcomeKind, RequestOutcome};
@@ -127,11 +127,8 @@ impl<'a> Obstacle<'a> {
 }
 
 async fn until_confirmed(schedule: &ScheduleTarget, job: &str) -> Result<RequestOutcome, Error> {
-    match schedule.admin.wait_until_paused(job).await {
-        Ok(()) => Ok(RequestOutcome::done("paused")),
-        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(RequestOutcome::pause_ended()),
-        Err(error) => Err(error),
-    }
+    let is_paused = schedule.admin.wait_for_pause(job).await?;
+    Ok(if is_paused { RequestOutcome::done("paused") } else { RequestOutcome::pause_ended() })
 }
 
 /// The outcome for a job that is not listed. No leader has written its record yet, or the job was removed.

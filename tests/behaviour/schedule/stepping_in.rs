@@ -120,6 +120,19 @@ async fn no_run_starts_after_the_wait_for_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wait_for_a_pause_tells_its_end_from_an_error() {
+    let Replica { admin, .. } = &Replica::start(every_minute("j"), quick).await;
+    sleep(1_500).await;
+
+    admin.pause("j", "", "").await.unwrap();
+    assert!(within(12_000, admin.wait_for_pause("j")).await.unwrap());
+
+    admin.resume("j").await.unwrap();
+    assert!(!admin.wait_for_pause("j").await.unwrap());
+    assert_eq!(kind(admin.wait_for_pause(&"j".repeat(3_000)).await), ErrorKind::InvalidInput);
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "a sweep: `just deep` runs it"]
 async fn wait_for_a_pause_that_the_leader_cannot_read_ends_when_the_leader_dies() {
     let [one, two] = scheduler().pair().await;
