@@ -9,6 +9,7 @@ use super::plan::{
     Backfill, Background, Control, Gap, JobState, LastFailure, MissReason, Occurrence, OpenRun, PastRun, Pause,
     RequestKind, RunOutcome, Timetable,
 };
+use super::run::{RunCause, run_id};
 use super::time::system_time;
 use crate::error::Error;
 
@@ -149,6 +150,9 @@ pub struct PauseStatus {
 pub struct RunStatus {
     /// The part of the run's id after the `@`, which names the scheduled time or the operator's request.
     pub run: String,
+    /// Why the run was started.
+    #[serde(skip)]
+    pub cause: RunCause,
     /// The number of the run's attempts, including any that could not begin.
     pub attempts: u32,
     /// When the last attempt started. For a run that waits for a retry, when the next attempt may start.
@@ -280,6 +284,16 @@ impl JobStatus {
         }
     }
 
+    /// The [id](super::Run::id) of one of the job's runs, with the job's current name. `run` is named as in
+    /// [`RunStatus::run`], or is an id, which may have a [former name](super::Job::replaces) of the job.
+    pub fn run_id(&self, run: &str) -> String {
+        let run = run.split_once('@').map_or(run, |(_job, run)| run);
+        match Occurrence::parse(run) {
+            Some(occurrence) => run_id(&self.name, occurrence),
+            None => format!("{}@{run}", self.name),
+        }
+    }
+
     /// Whether the job was removed, and has no pause, open run, backfill or trigger.
     pub(super) fn is_removed_and_idle(&self) -> bool {
         self.is_removed && self.paused.is_none() && self.open.len() + self.backfill_left + self.triggers_left == 0
@@ -353,6 +367,7 @@ impl RunStatus {
     fn open(run: &OpenRun) -> Self {
         Self {
             run: run.occurrence.to_string(),
+            cause: RunCause::of(run.occurrence),
             attempts: run.attempt,
             started: system_time(run.at),
             ended: None,
@@ -371,6 +386,7 @@ impl RunStatus {
     pub(super) fn past((run, reason): (&PastRun, Option<&str>)) -> Self {
         Self {
             run: run.occurrence.to_string(),
+            cause: RunCause::of(run.occurrence),
             attempts: run.attempts,
             started: system_time(run.started),
             ended: Some(system_time(run.ended)),

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use dynamo_elector::schedule::{Cancellation, JobPause, JobStatus, ScheduleAdmin};
+use dynamo_elector::schedule::{Cancellation, JobPause, JobStatus, RunCause, ScheduleAdmin};
 use dynamo_elector::{Error, ErrorKind};
 use uuid::Uuid;
 
@@ -26,13 +26,12 @@ pub(crate) struct SeenJob {
 impl SeenJob {
     pub(crate) fn new(job: &JobStatus) -> Self {
         // The latest trigger stands for all triggers, which keeps the list short enough for a form.
-        let open_runs = job.open.iter().map(|run| run.run.clone());
-        let (mut triggered, others): (Vec<_>, Vec<_>) = open_runs.partition(|run| run.starts_with("trigger-"));
-        let last_trigger = job.last_trigger.clone().or(triggered.pop());
+        let (triggered, others): (Vec<_>, Vec<_>) = job.open.iter().partition(|run| run.cause == RunCause::Trigger);
+        let last_trigger = job.last_trigger.as_ref().or(triggered.last().map(|run| &run.run));
         Self {
             request_id: Uuid::new_v4().as_fields().0,
             paused_since: job.paused.as_ref().map(|pause| pause.since),
-            runs: others.into_iter().chain(last_trigger).collect(),
+            runs: others.iter().map(|run| &run.run).chain(last_trigger).cloned().collect(),
         }
     }
 }

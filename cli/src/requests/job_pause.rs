@@ -56,10 +56,10 @@ pub(super) async fn wait_until_stopped(
 
         let outcome = pause_in_force(&status, pause, requested);
         let Some(obstacle) = Obstacle::find(&status, &terms, own_run.as_deref()) else { return Ok(outcome) };
-        let unfinished = format!("{}, but {}", outcome.message, obstacle.text(job));
+        let unfinished = format!("{}, but {}", outcome.message, obstacle.text(&status));
 
         // A trigger may wait for this run, and so may another run of the job that has paused it first.
-        let is_called_by_job = terms.live_runs(&status).any(|run| is_same_run(&run.run, own_run.as_deref()));
+        let is_called_by_job = terms.live_runs(&status).any(|run| is_same_run(&status, &run.run, own_run.as_deref()));
         if is_called_by_job && (status.triggers_left > 0 || outcome.status != OutcomeKind::Done) {
             return Ok(RequestOutcome::in_progress(format!("{unfinished}: this command is part of the job's work")));
         }
@@ -74,7 +74,7 @@ pub(super) async fn wait_until_stopped(
             return Ok(RequestOutcome::in_progress(unfinished));
         }
 
-        wait.report(&format!("{}; {}", obstacle.text(job), obstacle.way_out()));
+        wait.report(&format!("{}; {}", obstacle.text(&status), obstacle.way_out()));
         terms.poll(schedule, &wait).await.context(MAY_BE_WORKING)?;
     }
 }
@@ -90,7 +90,7 @@ enum Obstacle<'a> {
 
 impl<'a> Obstacle<'a> {
     fn find(status: &'a JobStatus, terms: &Terms, own_run: Option<&str>) -> Option<Self> {
-        if let Some(run) = terms.live_runs(status).find(|run| !is_same_run(&run.run, own_run)) {
+        if let Some(run) = terms.live_runs(status).find(|run| !is_same_run(status, &run.run, own_run)) {
             return Some(Self::Run(&run.run));
         }
         if status.triggers_left > 0 {
@@ -98,7 +98,7 @@ impl<'a> Obstacle<'a> {
         }
 
         let mut live_work = status.background.iter().filter(|work| terms.may_be_live(work.fencing_token));
-        live_work.find(|work| !is_same_run(&work.run, own_run)).map(|work| Self::Background(&work.run))
+        live_work.find(|work| !is_same_run(status, &work.run, own_run)).map(|work| Self::Background(&work.run))
     }
 
     /// A background process may be a daemon, and a trigger needs a leader.
@@ -110,11 +110,11 @@ impl<'a> Obstacle<'a> {
         }
     }
 
-    fn text(self, job: &str) -> String {
+    fn text(self, status: &JobStatus) -> String {
         match self {
-            Self::Run(run) => format!("the run {job}@{} has not ended", id_suffix(run)),
+            Self::Run(run) => format!("the run {} has not ended", status.run_id(run)),
             Self::Trigger => "a triggered run has yet to start".to_owned(),
-            Self::Background(run) => format!("the background processes of {job}@{} have not ended", id_suffix(run)),
+            Self::Background(run) => format!("the background processes of {} have not ended", status.run_id(run)),
         }
     }
 
@@ -159,24 +159,17 @@ fn pause_in_force(status: &JobStatus, pause: &PauseStatus, requested: &JobPause)
     RequestOutcome::new(OutcomeKind::AlreadyPaused, message)
 }
 
-/// If `cron` has started this process in a run of `job`, returns the part of that run's id after the `@`.
+/// If `cron` has started this process in a run of `job`, returns that run's id.
 fn own_run(schedule: &ScheduleTarget, job: &str) -> Option<String> {
     let is_under_election = AncestorLeases::inherited().owners(schedule.election.partition()).next().is_some();
     if !is_under_election || std::env::var("JOB_NAME").ok()? != job {
         return None;
     }
-
-    let id = std::env::var("JOB_RUN_ID").ok()?;
-    id.split_once('@').map(|(_, suffix)| suffix.to_owned())
+    std::env::var("JOB_RUN_ID").ok()
 }
 
-/// The part of a run's id after the `@`. A backfilled run has the id of the run that it repeats.
-fn id_suffix(run: &str) -> &str {
-    run.trim_start_matches("backfill-")
-}
-
-fn is_same_run(run: &str, own_run: Option<&str>) -> bool {
-    own_run == Some(id_suffix(run))
+fn is_same_run(status: &JobStatus, run: &str, own_run: Option<&str>) -> bool {
+    own_run.is_some_and(|own_run| status.run_id(own_run) == status.run_id(run))
 }
 
 /// Follows the election, because a job's record shows the runs of a dead leader as running.

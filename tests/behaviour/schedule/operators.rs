@@ -1,5 +1,7 @@
 //! Operators pause, resume, trigger and backfill jobs.
 
+use dynamo_elector::schedule::RunCause;
+
 use super::*;
 
 fn minutely() -> Job {
@@ -102,4 +104,22 @@ async fn schedule_can_be_run_and_operated_in_spawned_tasks() {
     let jobs = operator.await.unwrap().unwrap();
     assert_eq!(jobs[0].triggers_left, 1);
     assert_eq!(jobs[0].backfill_left, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_gives_the_cause_and_the_id_of_each_run() {
+    let replica = Replica::start(every_minute("j"), quick).await;
+    sleep(61_000).await;
+    replica.admin.trigger("j").await.unwrap();
+    sleep(15_000).await;
+    replica.admin.backfill("j", at_second(60), at_second(60)).await.unwrap();
+    sleep(15_000).await;
+
+    let status = status(&replica.schedule).await;
+
+    let causes: Vec<RunCause> = status.past.iter().map(|run| run.cause).collect();
+    assert_eq!(causes, [RunCause::Scheduled, RunCause::Trigger, RunCause::Backfill]);
+    let ids: Vec<String> = status.past.iter().map(|run| status.run_id(&run.run)).collect();
+    assert_eq!(ids, replica.log.ids());
+    assert_eq!(status.run_id("former@1970-01-01T00:01:00Z"), "j@1970-01-01T00:01:00Z");
 }
