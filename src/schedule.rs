@@ -24,6 +24,7 @@ mod plan;
 mod post_term_writes;
 mod record_format;
 mod run;
+mod run_progress;
 mod scheduler;
 mod term_context;
 mod time;

@@ -56,7 +56,7 @@ fn public_futures_are_send() {
             pause(any(), "", "", ""), resume(any(), ""), summary(any()), trigger(any(), ""), cancel(any(), ""),
             wait_for_run(any(), ""), wait_until_paused(any(), ""), job(any(), ""), try_pause(any(), "", "", ""),
             end_pauses(any(), ""), end_pause_since(any(), "", any()), cancel_runs(any(), "", any()),
-            wait_for_pause(any(), "");
+            wait_for_pause(any(), ""), wait_for_cancellation(any(), any());
         ScriptedElection: depose(any()), elect(any()), new(""), put_at_risk(any()),
             recover(any()), with_timing("", any()), with_settings("", |locks| locks);
         ScriptedGroup: join(any(), |builder| builder), new("", async |_| Ok(())), settle(any());

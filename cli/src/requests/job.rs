@@ -158,16 +158,14 @@ fn resumed_text(job: &str, resumed_jobs: &[String]) -> String {
 
 async fn until_ended(admin: &ScheduleAdmin, cancellation: &mut Cancellation) -> Result<RequestOutcome, Error> {
     let mut ends = Vec::new();
-    for run_id in cancellation.runs.clone() {
-        match admin.wait_for_run(&run_id).await {
-            Ok(run) if run.attempts == 0 => {
+    for (run_id, result) in admin.wait_for_cancellation(cancellation).await? {
+        match result {
+            Some(run) if run.attempts == 0 => {
                 cancellation.runs.retain(|other| *other != run_id);
                 cancellation.withdrawn.push(run_id);
             }
-            Ok(run) => ends.push(format!("{run_id} {}", run.state)),
-            // The job's record keeps only the last five runs that have ended.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => ends.push(format!("{run_id} ended")),
-            Err(error) => return Err(error),
+            Some(run) => ends.push(format!("{run_id} {}", run.state)),
+            None => ends.push(format!("{run_id} ended")),
         }
     }
     for run_id in &cancellation.withdrawn {

@@ -17,6 +17,7 @@ mod history;
 mod hostile;
 mod instructions;
 mod job_costs;
+mod job_waits;
 mod jobs;
 mod later_terms;
 mod location;

@@ -89,3 +89,52 @@ async fn trigger_under_a_dead_leader_is_withdrawn_within_its_lease() {
     assert_eq!(run.state, RunState::Cancelled);
     assert_eq!(replica.log.ids(), [""; 0]);
 }
+
+/// Cancels a job whose first triggered run takes 4 s to stop, and waits. Returns the results, and the wait's requests.
+async fn wait_for_cancellation_of(triggers: usize) -> (Vec<(RunState, u32)>, usize) {
+    let stop_slowly = |run: Run| async move {
+        run.cancelled().await;
+        work_for(4_000).await
+    };
+    let replica = Replica::start(on_trigger(), stop_slowly).await;
+    let operator = replica.locks.peer(2).await;
+    let admin = ScheduleAdmin::new(&operator, "e").unwrap();
+    sleep(1_000).await;
+    let ids = trigger_times(&admin, triggers).await;
+    sleep(15_000).await;
+
+    let cancellation = admin.cancel("j").await.unwrap();
+    let calls_before = operator.faults.calls().len();
+    let results = within(20_000, admin.wait_for_cancellation(&cancellation)).await.unwrap();
+
+    let (ended_ids, results): (Vec<_>, Vec<_>) = results.into_iter().unzip();
+    assert_eq!(ended_ids, ids);
+    let results = results.into_iter().map(Option::unwrap).map(|run| (run.state, run.attempts));
+    (results.collect(), operator.faults.calls().len() - calls_before)
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_cancellation_outlasts_the_started_run_and_reads_no_more_for_more_triggers() {
+    let (results, requests_for_few) = wait_for_cancellation_of(3).await;
+    let (_, requests_for_many) = wait_for_cancellation_of(40).await;
+
+    assert_eq!(results, [(RunState::Cancelled, 1), (RunState::Cancelled, 0), (RunState::Cancelled, 0)]);
+    // The pauses between polls have a random part, so one wait may need a few more polls.
+    assert_in_range("the requests for 40 triggers", requests_for_many, ..=requests_for_few + 9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_cancellation_under_a_dead_leader_ends_within_its_lease() {
+    let replica = Replica::start(on_trigger(), quick).await;
+    let operator = replica.locks.peer(2).await;
+    let admin = ScheduleAdmin::new(&operator, "e").unwrap();
+    sleep(1_000).await;
+    replica.locks.fail_keeper();
+    let ids = trigger_times(&admin, 3).await;
+
+    let cancellation = admin.cancel("j").await.unwrap();
+    let results = within(15_000, admin.wait_for_cancellation(&cancellation)).await.unwrap();
+
+    let attempts: Vec<_> = results.into_iter().map(|(id, run)| (id, run.unwrap().attempts)).collect();
+    assert_eq!(attempts, Vec::from_iter(ids.into_iter().map(|id| (id, 0))));
+}
