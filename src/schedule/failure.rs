@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 
 use super::failure_futures::{FailureFutures, Reporter};
 use super::job_telemetry::JobTelemetry;
-use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINISHED, TIMED_OUT};
+use super::plan::{BACKGROUND_STOPPED, FailureCause, FailureReport, MAY_HAVE_FINISHED, RunOutcome, TIMED_OUT};
 use super::run::run_id;
 use super::time::system_time;
 use crate::elector::Elector;
@@ -122,16 +122,18 @@ impl FailureCallback {
 
     /// Calls the callback, catches its panics, and spawns its future.
     pub(super) fn call(&self, job: &str, report: FailureReport, local: Option<LocalResult>) {
+        let FailureReport { occurrence, former_name, cause, attempts, host, reason: recorded_reason } = report;
+        let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), local.as_ref());
+
         let Some((callback, futures)) = &self.callback else {
             // Other failures are logged when the job's record shows them, which it never does for a removed job.
-            if matches!(report.cause, FailureCause::Removed { .. }) {
-                self.telemetry.run_of_removed_job(job, report.occurrence, REMOVED);
+            if matches!(cause, FailureCause::Removed { .. }) {
+                let outcome = if kind == FailureKind::Failed { RunOutcome::Failed } else { RunOutcome::Interrupted };
+                self.telemetry.run_of_removed_job(job, occurrence, outcome, reason);
             }
             return;
         };
-        let FailureReport { occurrence, former_name, cause, attempts, host, reason: recorded_reason } = report;
 
-        let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), local.as_ref());
         let missed = match cause {
             FailureCause::Missed { number, .. } => number,
             _ => 0,

@@ -70,6 +70,24 @@ async fn run_that_a_deploy_drops_with_its_job_is_logged_once() {
     sleep(30_000).await;
 
     assert_eq!(lines.text().matches("run ended without success name=e job=bill").count(), 1, "{}", lines.text());
+    assert_contains(lines.text(), r#"outcome="interrupted""#);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_whose_job_is_removed_before_its_retry_is_logged_as_failed() {
+    let (lines, _guard) = Lines::record();
+    let locks = scheduler().await;
+    let job = Job::once("bill", at_second(3)).at_most_once().retry(3, MINUTE * 10);
+    let (schedule, _service) = run_job(&locks, job, async |_| Err("the card was declined".into()));
+    sleep(7_000).await;
+
+    schedule.remove_job("bill");
+    sleep(30_000).await;
+
+    let text = lines.text();
+    let line = text.lines().find(|line| line.contains("run ended without success")).expect(&text);
+    assert_contains(line, r#"outcome="failed""#);
+    assert_contains(line, "the card was declined, and its job was removed");
 }
 
 #[tokio::test(start_paused = true)]
