@@ -8,7 +8,7 @@ use std::time::Duration;
 use dynamo_elector::schedule::{Job, Run};
 use dynamo_elector::shards::Shard;
 use dynamo_elector::testing::{Fault, Faults, ScriptedGroup};
-use dynamo_elector::{BoxError, Elector, Error, ReleaseOutcome, WorkResult};
+use dynamo_elector::{BoxError, Elector, Error, Leadership, ReleaseOutcome, WorkResult};
 
 use crate::checks::{assert_contains, case, wait_at_most};
 use crate::fixture::{candidate, scheduler};
@@ -178,6 +178,28 @@ async fn clean_shutdown_reports_no_failure() {
     }
 
     assert!(wrongly_reported.is_empty(), "a clean shutdown was logged as a failure: {wrongly_reported:?}");
+}
+
+/// A wrapper can hide the error's type, and not every `NotHeld` error has a message that the crate looks for. The crate
+/// then recognises the error by the kind at the start of its `Debug` text.
+#[tokio::test(start_paused = true)]
+async fn wrapped_not_held_of_any_wording_is_no_failure_in_a_shutdown() {
+    let (traced, _recording) = Traced::record();
+    let locks = candidate().await;
+    let elector = Elector::builder(&locks, "e").build().unwrap();
+    let work = async |leadership: Leadership| -> WorkResult {
+        let error = leadership.ensure(seconds(3_600)).unwrap_err();
+        leadership.cancelled().await;
+        Err(anyhow::Error::from(error).into())
+    };
+    let service = elector.run_in_background(work).unwrap();
+    elector.wait_for_leadership().await.unwrap();
+    sleep(1_000).await;
+
+    wait_at_most(20_000, "the elector's shutdown", service.shutdown()).await.unwrap();
+
+    let reasons = traced.values("why");
+    assert!(reasons.is_empty(), "{reasons:?}");
 }
 
 #[tokio::test(start_paused = true)]
