@@ -1,4 +1,4 @@
-//! The exit codes of this program. Scripts depend on them, and `--help` and `docs/run.md` list them.
+//! The exit codes of this program. Scripts depend on them, and `--help` lists them.
 
 use nix::sys::signal::Signal;
 
