@@ -247,6 +247,9 @@ fn term_of_lease(lease: &ObservedLease, read: Option<&RecordRead>) -> Term {
             term.ended_ago = Some(at.min(lease.expires).elapsed());
             term.is_end_known = true;
         }
+        // The guard process of a killed leader releases the lease too, so only the table's history tells why and when
+        // the term has ended. Terms without a fencing token are not in that history.
+        Some((LeaseEnd::Released, at)) if term.fencing_token.is_some() => term.ended_ago = Some(at.elapsed()),
         Some((LeaseEnd::Released, at)) => {
             term.ended_ago = Some(at.elapsed());
             term.is_end_known = true;

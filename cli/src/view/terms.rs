@@ -268,7 +268,7 @@ impl TermEnd {
             Self::Silence => "died or could not write".to_owned(),
             Self::Released => "released".to_owned(),
             Self::ReleasedByAnother => "released by another".to_owned(),
-            Self::Unseen => "ended".to_owned(),
+            Self::Unseen => "ended, reason unknown".to_owned(),
         }
     }
 }
