@@ -6,6 +6,7 @@
 //! | What is kept for each election? | [`tracked_election`] |
 //! | When are the records read? | [`table_reads`], [`read_schedule`], [`read_cache`], [`operator_waits`] |
 //! | When is a state unknown? | [`read_progress`] |
+//! | What does a page need, and is it current? | [`freshness`] |
 //! | Is the leader alive? | [`liveness`] |
 //! | Who leads, and what is wrong? | [`snapshot`], [`record`], [`problem`], [`failed_terms`], [`headline`], [`mark`] |
 //! | Which changes of leader does `watch` print? | [`leader_changes`] |
@@ -17,6 +18,7 @@
 
 mod discovery;
 pub(crate) mod failed_terms;
+mod freshness;
 pub(crate) mod groups;
 mod headline;
 pub(crate) mod job;
@@ -59,10 +61,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+pub(crate) use freshness::{Freshness, Subject};
 pub(crate) use headline::headline;
 pub(crate) use lease::{RemainingLease, Renewal};
 pub(crate) use mark::Mark;
-use read_cache::{MAX_TERMS_AGE, READ_TIMEOUT};
+use read_cache::READ_TIMEOUT;
 pub(crate) use read_progress::{Patience, ReadFailure, read_once};
 pub(crate) use schedule_target::ScheduleTarget;
 pub(crate) use snapshot::ElectionSnapshot;
@@ -170,7 +173,7 @@ impl View {
     pub(crate) async fn fresh_terms(&self, name: &str) -> (Vec<Term>, bool) {
         let Some((election, key)) = self.tracked_with_key(name) else { return (Vec::new(), false) };
         let (have_terms_changed, has_record_changed) = tokio::join!(
-            election.cache.refresh_terms(&self.locks, &key, MAX_TERMS_AGE, READ_TIMEOUT),
+            election.cache.refresh_terms(&self.locks, &key, election.max_terms_age(), READ_TIMEOUT),
             election.read_if_in_doubt(&self.locks)
         );
         if have_terms_changed || has_record_changed {
@@ -194,6 +197,7 @@ impl View {
             let (view, read) = (Arc::clone(self), Arc::clone(&election));
             let task = tokio::spawn(async move {
                 view.read_record_if_due(&read).await;
+                view.read_record_for_viewer(&read).await;
                 view.read_terms_if_due(&read).await;
             });
             let until_read = async {
@@ -205,7 +209,7 @@ impl View {
         }
 
         let has_record_changed = election.read_if_in_doubt(&self.locks).await;
-        let has_cache_changed = election.cache.refresh(&self.locks, &key).await;
+        let has_cache_changed = election.cache.refresh(&self.locks, &key, election.max_terms_age()).await;
         if has_record_changed || has_cache_changed {
             self.notify();
         }
@@ -244,11 +248,6 @@ impl View {
     pub(crate) fn error(&self) -> Option<ReadFailure> {
         let of_reads = self.failure_of_all_reads.lock().clone();
         self.discovery.progress.failure().or(of_reads)
-    }
-
-    /// Whether the table, a schedule or a group can't be read.
-    pub(crate) fn has_failing_read(&self) -> bool {
-        self.error().is_some() || self.schedules.has_failing_read() || self.groups.has_failing_read()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {

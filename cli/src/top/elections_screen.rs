@@ -11,7 +11,7 @@ use crate::requests::{
     ElectionChange, ElectionRequest, RequestTracker, TrackRequestError, TrackedRequest, default_operator_name,
 };
 use crate::view::groups::GroupReadResult;
-use crate::view::{ElectionSnapshot, Renewal, Term, View};
+use crate::view::{ElectionSnapshot, Renewal, Subject, Term, View};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SortOrder {
@@ -100,10 +100,8 @@ impl ElectionsScreen {
         self.elections = self.view.elections();
         self.elections.sort_by(|one, other| self.sort.compare(one, other));
         self.groups = self.view.groups.latest();
-        self.view.groups.refresh_due();
         self.error = self.view.error().map(|error| error.to_string());
-        self.view.discovery.look();
-        self.view.schedules.refresh_due();
+        self.view.look_at(&Subject::All);
 
         self.select(self.selected_row());
         // The jobs screen closes if its election is no longer listed.
@@ -114,7 +112,7 @@ impl ElectionsScreen {
             self.jobs = Some(jobs);
         }
         if let Some(name) = &self.selected {
-            self.view.refresh_soon(name);
+            self.view.look_at(&Subject::Election(name.clone()));
         }
     }
 

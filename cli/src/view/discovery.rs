@@ -43,12 +43,19 @@ struct ScanPlan {
     due_if_watched: Option<Instant>,
     /// The read units of the last successful scan, and the regular delay between such scans.
     cost: Option<(f64, Duration)>,
+    /// When the last successful scan has ended.
+    succeeded: Option<Instant>,
 }
 
 impl Discovery {
     /// Notes that somebody looks at the view.
     pub(crate) fn look(&self) {
         self.last_look.send_replace(Some(Instant::now()));
+    }
+
+    /// Whether somebody looks at the view.
+    pub(super) fn is_watched(&self) -> bool {
+        is_recent(*self.last_look.borrow())
     }
 
     /// Like [`look`](Self::look), but also waits for the scan that this makes due, if any.
@@ -89,7 +96,8 @@ impl Discovery {
         }
 
         let cost = if has_succeeded { Some((scanner.units, regular_delay)) } else { self.cost() };
-        self.plan.send_replace(Some(ScanPlan { due: now + delay.min(MAX_DELAY), due_if_watched, cost }));
+        let succeeded = if has_succeeded { Some(now) } else { self.last_success() };
+        self.plan.send_replace(Some(ScanPlan { due: now + delay.min(MAX_DELAY), due_if_watched, cost, succeeded }));
     }
 
     pub(super) async fn until_scan_is_due(&self) {
@@ -100,7 +108,7 @@ impl Discovery {
 
         sleep_until(due_if_watched).await;
         let mut looks = self.last_look.subscribe();
-        let somebody_looks = looks.wait_for(|look| look.is_some_and(|look| look.elapsed() < LOOK_DURATION));
+        let somebody_looks = looks.wait_for(|look| is_recent(*look));
         drop(tokio::time::timeout_at(plan.due, somebody_looks).await);
     }
 
@@ -125,4 +133,17 @@ impl Discovery {
     fn cost(&self) -> Option<(f64, Duration)> {
         self.plan.borrow().and_then(|plan| plan.cost)
     }
+
+    /// `None` if no scan has succeeded.
+    pub(super) fn scan_age(&self) -> Option<Duration> {
+        self.last_success().map(|at| at.elapsed())
+    }
+
+    fn last_success(&self) -> Option<Instant> {
+        self.plan.borrow().and_then(|plan| plan.succeeded)
+    }
+}
+
+fn is_recent(look: Option<Instant>) -> bool {
+    look.is_some_and(|look| look.elapsed() < LOOK_DURATION)
 }

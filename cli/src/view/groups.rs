@@ -135,8 +135,13 @@ impl TrackedGroups {
         latest.is_some_and(|result| result.is_ok_and(|group| group.has_owners()))
     }
 
-    pub(super) fn has_failing_read(&self) -> bool {
-        self.groups.lock().values().any(|group| group.progress.failure().is_some())
+    /// The [age](ReadProgress::age) of each group whose name is wanted.
+    pub(super) fn ages(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Option<Duration>> {
+        let age = |group: &Arc<TrackedGroup>| {
+            let read_at = group.latest.borrow().as_ref().map(|(at, _)| *at);
+            group.progress.age(read_at)
+        };
+        self.groups.lock().values().filter(|group| is_wanted(&group.name)).map(age).collect()
     }
 
     pub(crate) fn admin(&self, name: &str) -> Option<ShardAdmin> {
@@ -179,6 +184,13 @@ impl TrackedGroups {
         tokio::spawn(async move {
             futures::future::join_all(groups.iter().map(|group| this.refresh_unless_busy(group))).await;
         })
+    }
+
+    /// Like [`refresh_due`](Self::refresh_due), for one group.
+    pub(super) fn refresh_soon(&self, name: &str) {
+        let Some(group) = self.groups.lock().get(name).cloned() else { return };
+        let this = self.clone();
+        tokio::spawn(async move { this.refresh_unless_busy(&group).await });
     }
 
     /// Does nothing if another task is already reading the group.

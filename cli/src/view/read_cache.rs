@@ -122,9 +122,9 @@ impl ReadCache {
     }
 
     /// Reads the terms and the record, if their cached copies are too old. Returns whether either has changed.
-    pub(super) async fn refresh(&self, locks: &LockClient, key: &Key) -> bool {
+    pub(super) async fn refresh(&self, locks: &LockClient, key: &Key, max_terms_age: Duration) -> bool {
         let (have_terms_changed, has_record_changed) = tokio::join!(
-            self.refresh_terms(locks, key, MAX_TERMS_AGE, READ_TIMEOUT),
+            self.refresh_terms(locks, key, max_terms_age, READ_TIMEOUT),
             self.refresh_record(locks, key, MAX_RECORD_AGE, READ_TIMEOUT)
         );
         have_terms_changed || has_record_changed
@@ -208,7 +208,7 @@ mod tests {
         let cache = ReadCache::default();
         let calls_before = faults.calls().len();
         for _ in 0..100 {
-            cache.refresh(&locks, &key).await;
+            cache.refresh(&locks, &key, MAX_TERMS_AGE).await;
             assert_eq!(cache.terms().len(), 1);
         }
         assert_eq!(faults.calls().len() - calls_before, 3, "the record of the election, twice, and its history");
@@ -216,9 +216,9 @@ mod tests {
         // A failed read is not repeated immediately either.
         faults.set(|_| Fault::LoseRequest);
         let empty_cache = ReadCache::default();
-        empty_cache.refresh(&locks, &key).await;
+        empty_cache.refresh(&locks, &key, MAX_TERMS_AGE).await;
         for _ in 0..100 {
-            let refresh = tokio::task::unconstrained(empty_cache.refresh(&locks, &key));
+            let refresh = tokio::task::unconstrained(empty_cache.refresh(&locks, &key, MAX_TERMS_AGE));
             assert!(futures::FutureExt::now_or_never(refresh).is_some(), "an outage delays one response");
             assert_eq!(empty_cache.terms().len(), 0);
         }

@@ -140,6 +140,16 @@ impl ReadProgress {
         state.failure.clone().or(overdue)
     }
 
+    /// How long ago the table has shown the present state, given that the last result is from `read_at`. `None` if that
+    /// state is unknown. A damaged record is a known state.
+    pub(super) fn age(&self, read_at: Option<Instant>) -> Option<Duration> {
+        match self.failure() {
+            Some(failure) if failure.is_record_damaged => Some(failure.at.elapsed()),
+            Some(_) => None,
+            None => read_at.map(|at| at.elapsed()),
+        }
+    }
+
     /// Waits for `read`, which runs in another task, until a page can show either its result or "unknown".
     pub(super) async fn wait_for_page(&self, patience: Patience, read: impl Future) {
         if self.failure().is_some() {

@@ -20,8 +20,11 @@ use super::snapshot::ElectionSnapshot;
 const MIN_READ_DELAY: Duration = Duration::from_secs(2);
 /// The delay between reads grows by this much per job, so that a schedule costs at most about 25 reads a second.
 const READ_DELAY_PER_JOB: Duration = Duration::from_millis(40);
-/// How long the cached jobs are used if only their summary is displayed.
+/// The bounds of how long the cached jobs are used if only their summary is displayed.
+const MIN_SUMMARY_AGE: Duration = Duration::from_secs(5);
 const MAX_SUMMARY_AGE: Duration = Duration::from_secs(30);
+/// How many reads per second all summaries together may spend on being younger than [`MAX_SUMMARY_AGE`].
+const EXTRA_SUMMARY_READS: f64 = 0.4;
 /// How many troubled jobs a summary lists by name.
 const MAX_NAMED_JOBS: usize = 3;
 /// The time after which a read of the jobs is overdue grows by this much per job.
@@ -87,9 +90,14 @@ impl TrackedSchedules {
 
     /// Starts a background read of each schedule whose summary is too old for the list of all elections.
     pub(crate) fn refresh_due(&self) {
-        for schedule in self.by_election.lock().values() {
+        let schedules = self.by_election.lock();
+        // A schedule has one record per job, and one that lists the jobs.
+        let records = schedules.values().map(|schedule| schedule.latest.borrow().jobs.len() + 1).sum();
+        let max_age = max_summary_age(records);
+
+        for schedule in schedules.values() {
             let latest = schedule.latest();
-            if latest.error.is_some() || latest.read_at.is_none_or(|at| at.elapsed() > MAX_SUMMARY_AGE) {
+            if latest.error.is_some() || latest.read_at.is_none_or(|at| at.elapsed() > max_age) {
                 schedule.start_read_if_due();
             }
         }
@@ -102,8 +110,11 @@ impl TrackedSchedules {
         futures::future::join_all(unread.iter().map(TrackedSchedule::fresh_jobs)).await;
     }
 
-    pub(super) fn has_failing_read(&self) -> bool {
-        self.by_election.lock().values().any(|schedule| schedule.progress.failure().is_some())
+    /// The [age](ReadProgress::age) of the jobs of each election whose name is wanted.
+    pub(super) fn ages(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Option<Duration>> {
+        let schedules = self.by_election.lock();
+        let wanted = schedules.iter().filter(|(name, _)| is_wanted(name));
+        wanted.map(|(_, schedule)| schedule.progress.age(schedule.latest().read_at)).collect()
     }
 
     /// The summary of an election's jobs. `None` unless a job needs an operator's attention.
@@ -111,6 +122,12 @@ impl TrackedSchedules {
         let (summary, is_trouble) = self.get(&election.name)?.latest().summary(election);
         if is_trouble { Some(summary) } else { None }
     }
+}
+
+/// How long the summaries are used if all schedules together have this many records.
+fn max_summary_age(records: usize) -> Duration {
+    let reads_per_record = 1.0 / MAX_SUMMARY_AGE.as_secs_f64() + EXTRA_SUMMARY_READS / records.max(1) as f64;
+    Duration::from_secs_f64(1.0 / reads_per_record).max(MIN_SUMMARY_AGE)
 }
 
 impl TrackedSchedule {
@@ -241,5 +258,19 @@ impl JobsSnapshot {
             problems.push(format!("and {} more", troubled.len() - MAX_NAMED_JOBS));
         }
         (format!("{counts}: {}", problems.join(", ")), true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summaries_cost_at_most_one_extra_read_in_two_seconds() {
+        for records in [2, 6, 21, 101, 10_000] {
+            let reads_per_second = |period: Duration| records as f64 / period.as_secs_f64();
+            let extra = reads_per_second(max_summary_age(records)) - reads_per_second(MAX_SUMMARY_AGE);
+            assert!((0.0..0.5).contains(&extra), "{extra} reads per second for {records} records");
+        }
     }
 }

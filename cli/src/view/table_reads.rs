@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::read_cache::MAX_TERMS_AGE;
 use super::read_progress::ReadFailure;
-use super::read_schedule::{VACANT_PERIOD, next_read};
-use super::record::is_lock;
+use super::read_schedule::next_read;
 use super::scan::MAX_EXTRA_RECORDS;
 use super::tracked_election::{StatusSource, TrackedElection};
 use super::{SAMPLE_PERIOD, View};
@@ -17,8 +15,9 @@ use super::{SAMPLE_PERIOD, View};
 const BACKGROUND_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed read, and between reads while an operator waits for the effect of a request.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
-/// A new leader adds its predecessor's term to the history within this time, or not at all.
-const MAX_HISTORY_WRITE_DELAY: Duration = Duration::from_secs(15);
+/// While somebody looks, an extra read is sent after this time without one. Otherwise an outage would go unnoticed until
+/// the next scan or heartbeat, which can be minutes away.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
 
 impl View {
     /// Starts the reads that are due before the next call. Each read has its own task, so a slow read delays no other.
@@ -34,6 +33,23 @@ impl View {
                 sleep_until(due).await;
                 view.read_record_if_due(&election).await;
             });
+        }
+
+        if self.discovery.is_watched() {
+            self.probe_table();
+        }
+    }
+
+    /// Repeats the latest of all reads once it is old. If the probe fails, its record is polled until a read succeeds.
+    fn probe_table(self: &Arc<Self>) {
+        let with_read_time = |election: Arc<TrackedElection>| {
+            let read = election.cache.last_read().filter(|read| read.record.is_some())?;
+            Some((read.sent, election))
+        };
+        let latest = self.all_tracked().into_iter().filter_map(with_read_time).max_by_key(|(sent, _)| *sent);
+        if let Some((_, election)) = latest {
+            let view = Arc::clone(self);
+            tokio::spawn(async move { view.read_record_for_viewer(&election).await });
         }
     }
 
@@ -70,9 +86,21 @@ impl View {
     }
 
     pub(super) async fn read_record_if_due(&self, election: &TrackedElection) {
+        let is_due = || self.next_record_read(election).is_some_and(|due| due <= Instant::now());
+        self.read_record_if(election, is_due).await;
+    }
+
+    /// Reads a record that somebody looks at, if its regular reads are far apart. After a failure they are not.
+    pub(super) async fn read_record_for_viewer(&self, election: &TrackedElection) {
+        let is_old = || election.cache.last_read().is_some_and(|read| read.sent.elapsed() > MAX_SILENCE);
+        self.read_record_if(election, || is_old() && election.cache.failure().is_none()).await;
+    }
+
+    /// `is_due` is called while no other read of the record can start.
+    async fn read_record_if(&self, election: &TrackedElection, is_due: impl FnOnce() -> bool) {
         let (StatusSource::Table { read_lock, .. }, Some(key)) = (&election.source, &election.key) else { return };
         let Ok(_guard) = read_lock.try_lock() else { return };
-        if self.next_record_read(election).is_none_or(|due| due > Instant::now()) {
+        if !is_due() {
             return;
         }
 
@@ -87,12 +115,11 @@ impl View {
     /// Reads the history of terms once per term, because the history changes only when a term ends.
     pub(super) async fn read_terms_if_due(&self, election: &TrackedElection) {
         let Some(key) = &election.key else { return };
-        let changed = election.history().changed;
-        if election.cache.are_terms_read_since(changed) && !lacks_previous_term(election) {
+        if !election.are_terms_outdated() {
             return;
         }
 
-        let max_age = if election.cache.has_terms_read_failed() { MAX_TERMS_AGE } else { VACANT_PERIOD };
+        let max_age = election.max_terms_age();
         let has_changed = election.cache.refresh_terms(&self.locks, key, max_age, BACKGROUND_READ_TIMEOUT).await;
         if has_changed {
             self.notify();
@@ -105,14 +132,4 @@ impl View {
 fn common_failure(polled: &[Arc<TrackedElection>]) -> Option<ReadFailure> {
     let failures = polled.iter().map(|election| election.cache.failure().filter(|failure| !failure.is_record_damaged));
     failures.collect::<Option<Vec<_>>>()?.pop()
-}
-
-/// Whether the cached history was read before a new leader had added its predecessor's term.
-fn lacks_previous_term(election: &TrackedElection) -> bool {
-    let Some(read) = election.cache.last_read() else { return false };
-    let Some(record) = read.held_record().filter(|record| !is_lock(record)) else { return false };
-    let Some(token) = record.fencing_token().filter(|token| *token > 1) else { return false };
-
-    let is_new_leader = read.acquired_ago().is_some_and(|age| age < MAX_HISTORY_WRITE_DELAY);
-    is_new_leader && !election.cache.terms().iter().any(|term| term.fencing_token == Some(token - 1))
 }

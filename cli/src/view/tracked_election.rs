@@ -9,15 +9,18 @@ use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::failed_terms;
-use super::liveness::{Liveness, WATCH_POLL_PERIOD};
+use super::liveness::{Liveness, RecordRead, WATCH_POLL_PERIOD};
 use super::observed_history::ObservedHistory;
 use super::operator_waits::OperatorWaits;
-use super::read_cache::{MAX_RECORD_AGE, READ_TIMEOUT, ReadCache};
+use super::read_cache::{MAX_RECORD_AGE, MAX_TERMS_AGE, READ_TIMEOUT, ReadCache};
+use super::read_schedule::VACANT_PERIOD;
 use super::record::{is_lock, stop_reason};
 use super::terms::{CurrentLeadership, Term};
 
 /// How long after the end of a term the history in the table is expected to contain that term.
 const HISTORY_WRITE_DELAY: Duration = Duration::from_secs(1);
+/// A new leader adds its predecessor's term to the history within this time, or not at all.
+const MAX_HISTORY_WRITE_DELAY: Duration = Duration::from_secs(15);
 /// A free record is polled for this long after its last change. After that, only the table scans read it.
 const POLL_FREE_RECORD_FOR: Duration = Duration::from_secs(600);
 /// The reads of a live holder's record are at most this far apart, unless the holder has an unusually long lease.
@@ -125,7 +128,10 @@ impl TrackedElection {
             if liveness == Liveness::Alive { status_token.or(record_token) } else { status_token.max(record_token) };
 
         let status_age = self.status().and_then(|status| status.last_contact());
-        let read_age = read.map(|read| read.sent.elapsed());
+        // A read that has found the term over does not confirm the leader that the status still shows.
+        let is_term_held = |read: &RecordRead| read.held_record().is_some() && record_token <= fencing_token;
+        let confirming_read = read.filter(|read| liveness != Liveness::Alive || is_term_held(read));
+        let read_age = confirming_read.map(|read| read.sent.elapsed());
         let age = status_age.into_iter().chain(read_age).min().unwrap_or_default();
         CurrentLeadership { liveness, fencing_token, age }
     }
@@ -215,8 +221,29 @@ impl TrackedElection {
         if self.cache.is_read_since(history_written) {
             return has_record_changed;
         }
-        let has_cache_changed = self.cache.refresh(locks, key).await;
+        let has_cache_changed = self.cache.refresh(locks, key, self.max_terms_age()).await;
         has_record_changed || has_cache_changed
+    }
+
+    /// How long the cached history of terms may be used.
+    pub(super) fn max_terms_age(&self) -> Duration {
+        if self.are_terms_outdated() && !self.cache.has_terms_read_failed() { VACANT_PERIOD } else { MAX_TERMS_AGE }
+    }
+
+    /// Whether a term has ended or begun that the cached history may lack.
+    pub(super) fn are_terms_outdated(&self) -> bool {
+        let changed = self.history().changed;
+        !self.cache.are_terms_read_since(changed) || self.lacks_previous_term()
+    }
+
+    /// Whether the cached history was read before a new leader had added its predecessor's term.
+    fn lacks_previous_term(&self) -> bool {
+        let Some(read) = self.cache.last_read() else { return false };
+        let Some(record) = read.held_record().filter(|record| !is_lock(record)) else { return false };
+        let Some(token) = record.fencing_token().filter(|token| *token > 1) else { return false };
+
+        let is_new_leader = read.acquired_ago().is_some_and(|age| age < MAX_HISTORY_WRITE_DELAY);
+        is_new_leader && !self.cache.terms().iter().any(|term| term.fencing_token == Some(token - 1))
     }
 
     pub(super) fn terms(&self) -> Vec<Term> {

@@ -233,7 +233,7 @@ def check_proxy(browser: Browser, server: str) -> None:
     finally:
         proxy.close()
     for tab in live, polled:
-        wait_for("an old page", lambda: browser.run(tab, state) == ["old", "No connection. Out of date."])
+        wait_for("an old page", lambda: browser.text(tab, "#live").startswith("Out of date by"))
         assert browser.run(tab, "return getComputedStyle(document.querySelector('main')).filter") == "grayscale(1)"
         browser.close_tab(tab)
 

@@ -9,29 +9,29 @@ use maud::{Html, html};
 
 use super::charts::{lease_margins, owner_class, term_colours, timeline};
 use super::layout::{
-    advertised_address, last_checked, last_heartbeat, lease_bar, page_frame, problem_box, status_icon, time_of_day,
-    time_so_far, url_encode,
+    advertised_address, last_checked, last_heartbeat, lease_bar, live_frame, problem_box, status_icon, time_of_day,
+    time_so_far,
 };
 use super::overview::leader_placeholder;
 use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::{election_actions, forms, jobs};
 use crate::http::request::QueryParams;
 use crate::output::{at_most, format_duration};
-use crate::view::{ElectionSnapshot, Renewal, Term, TermEnd};
+use crate::view::{ElectionSnapshot, Renewal, Subject, Term, TermEnd};
 
 /// How many of the latest terms the page shows.
 const MAX_TERMS: usize = 50;
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let election = pages.fresh_election(&query).await?;
-    let events = format!("events?name={}", url_encode(&election.name));
+    let subject = Subject::Election(election.name.clone());
     if election.is_of_unknown_kind() {
         let content = html! {
             h1 { (status_icon(election.mark())) (election.name) }
             @for problem in &election.problems { (problem_box(problem)) }
         };
         let title = format!("{} needs attention", election.name);
-        return Ok(html_response(page_frame(&title, Some(&events), &pages.view.title, &content)));
+        return Ok(html_response(live_frame(&pages.view, &subject, &title, &content)));
     }
 
     let requests = pages.requests.recent_for_election(&election.name);
@@ -71,7 +71,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
     } else {
         format!("{} needs attention", election.name)
     };
-    Ok(html_response(page_frame(&title, Some(&events), &pages.view.title, &content)))
+    Ok(html_response(live_frame(&pages.view, &subject, &title, &content)))
 }
 
 fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Html {
@@ -97,7 +97,7 @@ fn facts(election: &ElectionSnapshot, terms: &[Term]) -> Html {
                 dt { "Fencing token" }
                 dd.token { @if let Some(token) = election.fencing_token { (token) } @else { "–" } }
             }
-            @if let Some(lease) = election.lease { div { dt { "Lease" } dd { (lease_bar(lease)) } } }
+            @if let Some(lease) = election.lease { div { dt { "Lease" } dd { (lease_bar(election, lease)) } } }
             div { dt { "Last heartbeat" } dd { (last_heartbeat(election)) } }
             @if let Some(role) = election.role_text() { div { dt { "This process" } dd { (role) } } }
         }

@@ -9,7 +9,7 @@ use maud::{Html, html};
 use super::forms;
 use super::job_actions::{self, link, no_such_job};
 use super::layout::{
-    format_message, page_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, unknown_box, url_encode,
+    format_message, live_frame, status_icon, time_ago, time_left, time_of_day, time_so_far, unknown_box, url_encode,
 };
 use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::search::Search;
@@ -17,7 +17,7 @@ use crate::http::request::QueryParams;
 use crate::output::format_duration;
 use crate::view::failed_terms::restart_or_retire;
 use crate::view::job::{JobHealth, JobView, RunView, backfill_advice, since, until};
-use crate::view::{ElectionSnapshot, Mark};
+use crate::view::{ElectionSnapshot, Mark, Subject};
 
 /// The maximum number of jobs in the list. Users find further jobs by a search.
 const MAX_ROWS: usize = 200;
@@ -139,8 +139,8 @@ pub(super) async fn job_page(
 
 /// Renders a page that updates itself whenever the state of `election` or of its jobs changes.
 fn live_page(pages: &PageState, election: &str, title: &str, content: &Html) -> HtmlResponse {
-    let events = format!("events?name={}", url_encode(election));
-    html_response(page_frame(&format!("{title} · {election}"), Some(&events), &pages.view.title, content))
+    let subject = Subject::Election(election.to_owned());
+    html_response(live_frame(&pages.view, &subject, &format!("{title} · {election}"), content))
 }
 
 fn leader_sentence(election: &ElectionSnapshot) -> Html {

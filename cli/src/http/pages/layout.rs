@@ -10,11 +10,32 @@ use maud::{DOCTYPE, Html, html};
 use crate::http::request::is_web_url;
 use crate::output::{format_live_duration, millis, store_time};
 use crate::view::problem::Problem;
-use crate::view::{ElectionSnapshot, Mark, RemainingLease};
+use crate::view::{ElectionSnapshot, Freshness, Mark, RemainingLease, Subject, View};
 
-/// Wraps `content` in a complete HTML document. `events` is the URL of the stream that keeps the content up to date, if
-/// any. `source` is shown in the header, and names the table or the process that the data comes from.
-pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, content: &Html) -> Html {
+/// What the script needs to keep a page up to date, and to tell whether it is.
+pub(super) struct Updates {
+    /// The URL of the stream of events.
+    events: String,
+    freshness: Freshness,
+}
+
+/// Wraps `content`, which shows `subject`, in a complete HTML document that updates itself.
+pub(super) fn live_frame(view: &View, subject: &Subject, title: &str, content: &Html) -> Html {
+    let events = match subject {
+        Subject::All => "events".to_owned(),
+        Subject::Election(name) => format!("events?name={}", url_encode(name)),
+        Subject::Group(name) => format!("events?group={}", url_encode(name)),
+    };
+    let updates = Updates { events, freshness: view.freshness(subject) };
+    page_frame(title, Some(&updates), &view.title, content)
+}
+
+/// Wraps `content` in a complete HTML document. `source` is shown in the header, and names the table or the process that
+/// the data comes from.
+pub(super) fn page_frame(title: &str, updates: Option<&Updates>, source: &str, content: &Html) -> Html {
+    let events = updates.map(|updates| &updates.events);
+    let age = updates.and_then(|updates| updates.freshness.age());
+    let current_for = updates.map(|updates| updates.freshness.current_for());
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -32,10 +53,10 @@ pub(super) fn page_frame(title: &str, events: Option<&str>, source: &str, conten
                     a.home href="./" { img src="icon.svg" alt="" width="20" height="20"; "Elections" }
                     span.source { (source) }
                     @if events.is_some() {
-                        p #live { "Read at " (time_of_day(Duration::ZERO)) noscript { ". Reload to update." } }
+                        p #live { "Read at " (time_of_day(age.unwrap_or_default())) noscript { ". Reload to update." } }
                     }
                 }
-                main data-events=[events] { (content) }
+                main data-events=[events] data-age=[age.map(millis)] data-current-for=[current_for.map(millis)] { (content) }
                 p #news .hidden role="status" {}
             }
         }
@@ -142,7 +163,7 @@ pub(super) fn problem_box(problem: &Problem) -> Html {
     }
 }
 
-/// Shows a box that says why a state is unknown. The page's script fetches the page again as long as it has such a box.
+/// Shows a box that says why a state is unknown. The page's script fetches such a page more often.
 pub(super) fn unknown_box(why: &str) -> Html {
     html! { p.problem #unknown data-retry { (format_message(why)) } }
 }
@@ -158,10 +179,16 @@ pub(super) fn last_checked(election: &ElectionSnapshot) -> Html {
     html! { @if let Some(age) = election.read_age { span.address.muted { "checked " (time_ago(age)) } } }
 }
 
-/// Shows the remaining time of a lease as a bar. The page's script shrinks the bar until the next heartbeat.
-pub(super) fn lease_bar(lease: RemainingLease) -> Html {
+/// Identifies the election's present term for the page's script. Third-party clients have no fencing tokens.
+pub(super) fn term_id(election: &ElectionSnapshot) -> String {
+    let owner = election.leader.as_ref().map_or("", |leader| &leader.owner);
+    format!("{} {}", election.fencing_token.unwrap_or_default(), url_encode(owner))
+}
+
+/// Shows the remaining time of a lease as a bar. The page's script shrinks the bar until the term's next heartbeat.
+pub(super) fn lease_bar(election: &ElectionSnapshot, lease: RemainingLease) -> Html {
     html! {
-        span.lease data-left=(millis(lease.left)) data-full=(millis(lease.full)) {
+        span.lease data-left=(millis(lease.left)) data-full=(millis(lease.full)) data-term=(term_id(election)) {
             svg aria-hidden="true" {
                 rect width="100%" height="100%" {}
                 rect width=(percent(lease.share())) height="100%" {}

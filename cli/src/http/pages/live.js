@@ -4,6 +4,10 @@
 /** A stream that is silent for `SILENCE_MS` is broken or buffered by a proxy, so the script polls at `POLL_MS`. */
 const SILENCE_MS = 5000;
 const POLL_MS = 2000;
+/** A live page is fetched this often even without an event. */
+const REFRESH_MS = 5000;
+/** The shortest time between two attempts to open the stream. */
+const REOPEN_MS = 3000;
 /** For this long after the user has moved the pointer or typed, updates keep the user's target in its place. */
 const AIM_MS = 30000;
 
@@ -11,10 +15,17 @@ const main = document.querySelector("main");
 const live = document.getElementById("live");
 const news = document.getElementById("news");
 const events = main.dataset.events;
+/** When the page's content arrived, and when it was requested. The server's promise counts from the request. */
 let loaded = performance.now();
-/** `heard` is the time of the stream's last event. `listened` is the time at which the script began to listen. */
+let requested = 0;
+/** When the oldest of the page's data was read from the table. `null` until the server has known that. */
+let readAt = null;
+/** When the latest fetch began, and whether the last fetch that has ended has failed. */
+let attempted = 0;
+let hasFailed = false;
+/** `heard` is the time of the stream's last event. `opened` is the time at which the script last opened the stream. */
 let heard = -Infinity;
-let listened = performance.now();
+let opened = -Infinity;
 let source = null;
 let isLoading = false;
 let isStale = false;
@@ -51,14 +62,14 @@ function tick() {
   }
 }
 
-/** Resets the bars of renewed leases. Each entry has the election's name, the remaining time and the full duration. */
+/** Resets the bars of renewed leases. Each entry has the election's name and term, the time left and in full. */
 function renew(leases) {
   const passed = performance.now() - loaded;
   const places = new Map([...main.querySelectorAll("[data-name]")].map((place) => [place.dataset.name, place]));
-  for (const [name, left, full] of leases) {
+  for (const [name, term, left, full] of leases) {
     const lease = places.get(name)?.querySelector("[data-left]");
     const beat = places.get(name)?.querySelector(".beat time");
-    if (!lease || !beat) continue;
+    if (lease?.dataset.term !== term || !beat) continue;
     lease.dataset.left = left + passed;
     lease.dataset.full = full;
     beat.dataset.ago = full - left - passed;
@@ -178,6 +189,7 @@ async function load() {
   isLoading = true;
   while (isStale) {
     isStale = false;
+    attempted = performance.now();
     try {
       const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(2 * SILENCE_MS) });
       const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
@@ -188,6 +200,8 @@ async function load() {
       if (!events && !isStillWaiting) return location.reload();
       const before = leaders();
       loaded = performance.now();
+      requested = attempted;
+      hasFailed = false;
       document.title = fresh.title;
       update(fresh.querySelector("main"));
       tick();
@@ -197,48 +211,81 @@ async function load() {
       }
       if (changed.length) news.textContent = changed.map(([name, by]) => `${name}: ${by || "nobody"} leads`).join(". ");
     } catch {
-      // `watch` tells the user if the page is out of date, and retries while the stream is silent.
+      hasFailed = true;
     }
+    if (events) showStatus();
   }
   isLoading = false;
 }
 
-function show(state, text) {
-  document.body.dataset.state = state;
-  if (live.textContent !== text) live.textContent = text;
+/** For how many more milliseconds the server has promised that the page's data is current. */
+function currentFor() {
+  return requested + Number(main.dataset.currentFor ?? 0) - performance.now();
 }
 
-/** Polls the server while the stream is silent, and tells the user whether the page is still up to date. */
-function watch() {
+/**
+ * Decides whether the page is live. It is if its last fetch has succeeded, the server's promise still holds, and the
+ * stream would report a change.
+ * @returns {"live" | "polled" | "behind" | "old"}
+ */
+function liveness() {
   const now = performance.now();
-  if (document.hidden || now - Math.max(heard, listened) < SILENCE_MS) return;
-  if (now - loaded < SILENCE_MS + POLL_MS) show("polled", `Not live. Updated every ${POLL_MS / 1000} s.`);
-  else show("old", "No connection. Out of date.");
-  if (!isLoading && now - loaded >= POLL_MS) load();
+  if (document.hidden || hasFailed || now - loaded > REFRESH_MS + SILENCE_MS) return "old";
+  if (currentFor() <= 0) return "behind";
+  return source?.readyState === EventSource.OPEN && now - heard < SILENCE_MS ? "live" : "polled";
 }
 
-/** Fetches the page again while it says that something is unknown or missing. */
-function retry() {
-  const isDue = !document.hidden && !isLoading && performance.now() - loaded >= POLL_MS;
-  if (isDue && main.querySelector("[data-retry]")) load();
+function showStatus() {
+  const now = performance.now();
+  if (main.dataset.age) readAt = requested - Number(main.dataset.age);
+  const state = liveness();
+  // Keep the server's "Read at" until a new page's stream has had time to open.
+  if (state === "polled" && !document.body.dataset.state && now - opened < SILENCE_MS) return;
+
+  const age = (/** @type {number} */ since) => span(now - since).replace(/\.\d/, "");
+  const texts = {
+    live: "Live",
+    polled: `Not live. Updated every ${POLL_MS / 1000} s.`,
+    behind: readAt === null ? "Some data is unknown." : `Some data is ${age(readAt)} old.`,
+    old: `Out of date by ${age(loaded)}.`,
+  };
+  if (document.body.dataset.state !== state) document.body.dataset.state = state;
+  if (live.textContent !== texts[state]) live.textContent = texts[state];
 }
 
-function follow() {
+/** Fetches the page when that is due: more often if it is not live, soon won't be, or says that something is unknown. */
+function refresh() {
+  const isWaiting = main.querySelector("[data-retry]") !== null;
+  if (document.hidden || isLoading || (!events && !isWaiting)) return;
+  const staysLive = !isWaiting && liveness() === "live" && currentFor() > POLL_MS;
+  if (performance.now() - Math.max(attempted, loaded) >= (staysLive ? REFRESH_MS : POLL_MS)) load();
+}
+
+/**
+ * Opens and closes the stream. Browsers allow only six connections to one server, so a page gives up its stream while
+ * it is hidden, and while its fetch may be waiting for a connection.
+ */
+function updateStream() {
+  const now = performance.now();
+  if (document.hidden || (isLoading && now - attempted > SILENCE_MS)) return source?.close();
+  // After some errors the browser does not reconnect by itself.
+  const isClosed = source === null || source.readyState === EventSource.CLOSED;
+  if (!isClosed || now - opened < REOPEN_MS) return;
+
+  opened = now;
   source = new EventSource(events);
   const handlers = { alive: () => {}, changed: load, leases: (event) => renew(JSON.parse(event.data)) };
   for (const [name, handle] of Object.entries(handlers)) {
     source.addEventListener(name, (event) => {
       heard = performance.now();
-      show("live", "Live");
       handle(event);
     });
   }
-  source.addEventListener("error", () => {
-    heard = listened = -Infinity;
-    // After some errors the browser does not reconnect by itself, so the script opens a new stream.
-    const isOver = () => source.readyState === EventSource.CLOSED && !document.hidden;
-    if (isOver()) setTimeout(() => isOver() && follow(), 3000);
-  });
+}
+
+function watch() {
+  updateStream();
+  showStatus();
 }
 
 /** Submits a form without leaving the page, so that the fields keep their values after an error. */
@@ -274,22 +321,17 @@ for (const field of main.querySelectorAll("[data-max-bytes]")) field.addEventLis
 document.querySelector("form.confirm")?.addEventListener("submit", submit);
 addEventListener("pointermove", () => (lastInput = { at: performance.now(), isKey: false }));
 addEventListener("keydown", () => (lastInput = { at: performance.now(), isKey: true }));
-setInterval(retry, 1000);
+setInterval(refresh, 200);
 
 if (events) {
-  follow();
+  watch();
   setInterval(tick, 200);
-  setInterval(watch, 1000);
+  setInterval(watch, 200);
   setInterval(endShift, 1000);
   // These parameters make the server show a notice about a form. Remove them after 10 s, so that the notice goes away.
   const address = new URL(location.href);
   address.searchParams.delete("asked");
   address.searchParams.delete("form");
   setTimeout(() => history.replaceState(null, "", address), 10000);
-  // Close the stream while the tab is hidden, because browsers allow only six connections to one server.
-  document.addEventListener("visibilitychange", () => {
-    source.close();
-    listened = performance.now();
-    if (!document.hidden) follow();
-  });
+  document.addEventListener("visibilitychange", watch);
 }

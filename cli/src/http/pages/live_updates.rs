@@ -3,8 +3,8 @@
 //! The event `changed` makes the page's script fetch the page again, `leases` lists the leases that were renewed, and
 //! `alive` shows that an idle stream still works.
 //!
-//! If a proxy buffers the stream, the page says "Not live" and polls the server every 2 s. If polling fails too, the
-//! page turns grey to show that its data is stale.
+//! The script also fetches the page every few seconds, because some changes cause no event, such as a saved checkpoint.
+//! Each page says for how long its data counts as current, and the script says "Live" no longer than that.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -19,11 +19,12 @@ use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
+use super::layout::term_id;
 use super::page_state::{ErrorPage, PageState};
 use crate::http::request::{QueryParams, unavailable};
 use crate::http::sse;
 use crate::output::millis;
-use crate::view::ElectionSnapshot;
+use crate::view::{ElectionSnapshot, Freshness, Subject};
 
 /// How often the stream sends renewed leases, and how often it makes the page reload while an election has a problem.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,8 +39,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The state of the stream of one open page.
 struct PageUpdateStream {
     pages: Arc<PageState>,
-    /// The election that the page shows, or `None` if the page follows all elections and shard groups.
-    election_name: Option<String>,
+    subject: Subject,
     changes: watch::Receiver<u64>,
     ticks: Interval,
     /// For each election, its count of heartbeats when the stream last checked for renewals.
@@ -54,6 +54,12 @@ pub(super) async fn events(State(pages): State<Arc<PageState>>, query: QueryPara
         return Err(unavailable("too many pages follow changes").into());
     };
 
+    let subject = match (query.get("name"), query.get("group")) {
+        (Some(name), _) => Subject::Election(name.to_owned()),
+        (None, Some(name)) => Subject::Group(name.to_owned()),
+        (None, None) => Subject::All,
+    };
+
     // Begin with the event `changed`, because a change may have happened since the page was rendered.
     let mut changes = pages.view.changes();
     changes.mark_changed();
@@ -61,7 +67,7 @@ pub(super) async fn events(State(pages): State<Arc<PageState>>, query: QueryPara
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let updates = PageUpdateStream {
         pages,
-        election_name: query.get("name").map(str::to_owned),
+        subject,
         changes,
         ticks,
         heartbeat_counts: HashMap::new(),
@@ -101,20 +107,14 @@ impl PageUpdateStream {
     fn on_tick(&mut self) -> Option<Event> {
         // Refresh the page's data in the background, and take the snapshots that are available now.
         let view = &self.pages.view;
-        view.discovery.look();
-        let elections: Vec<ElectionSnapshot> = if let Some(name) = &self.election_name {
-            view.refresh_soon(name);
-            view.election(name).into_iter().collect()
-        } else {
-            view.groups.refresh_due();
-            view.schedules.refresh_due();
-            view.elections()
-        };
+        view.look_at(&self.subject);
+        let elections = view.elections_in(&self.subject);
 
         // Missing heartbeats, overdue reads and a growing time without a leader cause no change notification. So the page
         // reloads at each tick while such a problem lasts, and once more after it has ended.
-        let is_vacant = |election: &ElectionSnapshot| self.election_name.is_some() && election.lease.is_none();
-        let has_problem = view.has_failing_read()
+        let shows_gaps = matches!(self.subject, Subject::Election(_));
+        let is_vacant = |election: &ElectionSnapshot| shows_gaps && election.lease.is_none();
+        let has_problem = view.freshness(&self.subject) == Freshness::Unknown
             || elections.iter().any(|election| election.state.is_trouble() || is_vacant(election));
         let must_reload = has_problem || self.had_problem;
         self.had_problem = has_problem;
@@ -129,16 +129,17 @@ impl PageUpdateStream {
         Some(Event::default().event("leases").data(json!(renewed).to_string()))
     }
 
-    /// For each lease that was renewed since the last call, returns the election's name, the remaining time of the
-    /// lease and its full duration. Both times are in milliseconds.
-    fn renewed_leases(&mut self, elections: Vec<ElectionSnapshot>) -> Vec<(String, u64, u64)> {
+    /// For each lease that was renewed since the last call, returns the election's name, its term, the remaining time
+    /// of the lease and its full duration. Both times are in milliseconds.
+    fn renewed_leases(&mut self, elections: Vec<ElectionSnapshot>) -> Vec<(String, String, u64, u64)> {
         let mut renewed = Vec::new();
         for election in elections {
             let previous_count = self.heartbeat_counts.insert(election.name.clone(), election.heartbeat_count);
             if previous_count != Some(election.heartbeat_count)
                 && let Some(lease) = election.lease
             {
-                renewed.push((election.name, millis(lease.left), millis(lease.full)));
+                let term = term_id(&election);
+                renewed.push((election.name, term, millis(lease.left), millis(lease.full)));
             }
         }
         renewed

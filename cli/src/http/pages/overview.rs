@@ -7,7 +7,7 @@ use axum::extract::State;
 use maud::{Html, html};
 
 use super::layout::{
-    advertised_address, format_message, last_checked, last_heartbeat, lease_bar, page_frame, status_icon, unknown_box,
+    advertised_address, format_message, last_checked, last_heartbeat, lease_bar, live_frame, status_icon, unknown_box,
     url_encode,
 };
 use super::page_state::{HtmlResponse, PageState, html_response};
@@ -15,7 +15,7 @@ use super::search::Search;
 use super::{election_actions, jobs, shard_actions};
 use crate::http::request::QueryParams;
 use crate::view::groups::GroupReadResult;
-use crate::view::{self, ElectionSnapshot, Mark};
+use crate::view::{self, ElectionSnapshot, Mark, Subject};
 
 /// The maximum length of the list of problems, and of the list of pauses.
 const MAX_ALERTS: usize = 50;
@@ -81,7 +81,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         }
         @if let Some(text) = view.discovery.scan_text() { p.muted #scan { (text) } }
     };
-    html_response(page_frame(&headline, Some("events"), &view.title, &content))
+    html_response(live_frame(view, &Subject::All, &headline, &content))
 }
 
 /// One line in the list of problems or of pauses.
@@ -235,7 +235,7 @@ fn row(pages: &PageState, election: &ElectionSnapshot) -> Html {
                 @if let Some(token) = election.fencing_token { (token) } @else { "–" }
             }
             td role="cell" data-title="Lease" {
-                @if let Some(lease) = election.lease { (lease_bar(lease)) } @else { "–" }
+                @if let Some(lease) = election.lease { (lease_bar(election, lease)) } @else { "–" }
             }
             td role="cell" data-title="Last heartbeat" { (last_heartbeat(election)) }
             @if let Some(role) = election.role_text() { td role="cell" data-title="This process" { (role) } }

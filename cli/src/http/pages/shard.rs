@@ -6,13 +6,13 @@ use axum::extract::State;
 use maud::html;
 
 use super::forms;
-use super::layout::{page_frame, unknown_box};
+use super::layout::{live_frame, unknown_box};
 use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use super::shard_facts::{CheckpointFacts, shard_facts, shard_problems};
 use crate::http::request::QueryParams;
 use crate::view::groups::Group;
-use crate::view::{Patience, read_once};
+use crate::view::{Patience, Subject, read_once};
 
 pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams) -> Result<HtmlResponse, ErrorPage> {
     let name = query.get("name").unwrap_or_default();
@@ -53,7 +53,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         }
         (forms::read_only_hint(&pages, ACTIONS_TEXT))
     };
-    Ok(html_response(page_frame(&title, Some("events"), &pages.view.title, &content)))
+    Ok(html_response(live_frame(&pages.view, &Subject::Group(name.to_owned()), &title, &content)))
 }
 
 /// The shard that the user means by `typed`. Spaces around a name count only if the group has a shard with them.

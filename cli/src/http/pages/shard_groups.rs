@@ -7,11 +7,12 @@ use maud::{Html, html};
 
 use super::charts::{COLOURS, owner_class};
 use super::forms;
-use super::layout::{advertised_address, page_frame, percent, problem_box, status_icon, unknown_box};
+use super::layout::{advertised_address, live_frame, percent, problem_box, status_icon, unknown_box};
 use super::page_state::{ErrorPage, HtmlResponse, PageState, html_response};
 use super::search::Search;
 use super::shard_actions::{ACTIONS_TEXT, action_bar, link, request_notices};
 use crate::http::request::QueryParams;
+use crate::view::Subject;
 use crate::view::groups::{Group, GroupReadResult, Member, Shard, mark};
 
 /// In a group of up to this many shards, each shard gets a tile with its name. Larger groups are drawn as SVG rows.
@@ -73,7 +74,7 @@ pub(super) async fn page(State(pages): State<Arc<PageState>>, query: QueryParams
         }
         (forms::read_only_hint(&pages, ACTIONS_TEXT))
     };
-    Ok(html_response(page_frame(&format!("{name} · Shards"), Some("events"), &pages.view.title, &content)))
+    Ok(html_response(live_frame(&pages.view, &Subject::Group(name.to_owned()), &format!("{name} · Shards"), &content)))
 }
 
 /// The CSS class that colours a member. The colour depends only on the member's slot, so it stays the same when other
