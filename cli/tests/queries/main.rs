@@ -13,6 +13,7 @@ mod dead_records;
 mod doctor;
 mod endpoint;
 mod findings;
+mod freshness;
 mod history;
 mod hostile;
 mod instructions;

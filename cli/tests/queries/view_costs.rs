@@ -1,7 +1,7 @@
 //! How often `ui`, `top` and `watch` read an election's record, and how soon `list` prints its first rows.
 
 use std::io::Read;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dynamo_elector::Embedded;
 use dynamo_elector_rig::checks::{assert_in_range, assert_lacks, case};
@@ -127,12 +127,17 @@ fn small_table_is_scanned_more_often_only_while_somebody_looks() {
     ui.wait_for("/ui/", "deploy is free");
 }
 
-#[tokio::test]
-async fn large_table_costs_no_more_for_an_open_page_and_a_missing_name_is_read_directly() {
-    let aws = Aws::start();
+/// Makes the table too large for frequent scans, and adds the released lock `deploy`.
+async fn make_large_with_free_lock(table: &Place) {
     let history = "x".repeat(350_000);
-    aws.table.put_texts(&[("key", "old#terms"), ("pastTerms", &history), ("isReleased", "1")]).await;
-    aws.table.run("lock deploy -- true").ok();
+    table.put_texts(&[("key", "old#terms"), ("pastTerms", &history), ("isReleased", "1")]).await;
+    table.run("lock deploy -- true").ok();
+}
+
+#[tokio::test]
+async fn large_table_is_scanned_no_more_for_an_open_page_and_a_missing_name_is_read_directly() {
+    let aws = Aws::start();
+    make_large_with_free_lock(&aws.table).await;
     let viewer = Viewer::new(&aws);
     let ui = start_ui_with_short_period(&viewer);
 
@@ -141,10 +146,39 @@ async fn large_table_costs_no_more_for_an_open_page_and_a_missing_name_is_read_d
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     assert_eq!(count_calls(&viewer, "Scan"), 1);
-    assert_eq!(count_calls(&viewer, "GetItem"), 0);
 
     ui.wait_for("/ui/election?name=e", "no such election");
     let _leader = aws.table.lead("e", "web-1");
     ui.wait_for("/ui/election?name=e", "<strong>web-1");
+    assert_eq!(count_calls(&viewer, "Scan"), 1);
+}
+
+#[tokio::test]
+#[ignore = "long: the gate runs it"]
+async fn unused_table_is_probed_every_five_seconds_and_only_while_somebody_looks() {
+    const PROBE_PERIOD: Duration = Duration::from_secs(5);
+    let aws = Aws::start();
+    make_large_with_free_lock(&aws.table).await;
+    let viewer = Viewer::new(&aws);
+    let ui = Ui::start(&aws.table, viewer.command(&format!("--timing economy {UI} --scan-every 1h")));
+    ui.page("/ui/style.css");
+    let assert_is_idle = async || {
+        let reads_before = count_calls(&viewer, "GetItem");
+        tokio::time::sleep(PROBE_PERIOD * 3 / 2).await;
+        assert_eq!(count_calls(&viewer, "GetItem"), reads_before, "reads without an open page");
+    };
+    assert_is_idle().await;
+    assert_eq!(count_calls(&viewer, "GetItem"), 0);
+
+    let opened = Instant::now();
+    wait_until("two probes", || {
+        ui.page("/ui/");
+        count_calls(&viewer, "GetItem") >= 2
+    });
+    assert_in_range("the time for two probes", opened.elapsed(), PROBE_PERIOD..);
+
+    // A page counts as open for a few seconds after its last request.
+    tokio::time::sleep(PROBE_PERIOD).await;
+    assert_is_idle().await;
     assert_eq!(count_calls(&viewer, "Scan"), 1);
 }

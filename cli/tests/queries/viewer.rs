@@ -53,6 +53,11 @@ impl Ui {
         wait_for("the server of the pages", || self.server.send(&format!("GET {path}"), "").ok()).body
     }
 
+    #[track_caller]
+    pub(crate) fn post(&self, path: &str) {
+        self.server.post(path);
+    }
+
     /// Waits until a page shows `text`, and returns the page.
     #[track_caller]
     pub(crate) fn wait_for(&self, path: &str, text: &str) -> String {
