@@ -33,11 +33,11 @@ class Fleet:
         wait_for(owner, lambda: ask(f"http://{address}/v1/elections"))
         return f"http://{address}"
 
-    def member(self, owner: str, group: str, *words: str) -> str:
+    def member(self, owner: str, group: str, *words: str, command: Sequence[str] = ("sleep", "1000")) -> str:
         """Returns its URL when it has joined the group."""
         address = f"127.0.0.1:{free_port()}"
         options = ["--id", owner, "--http", address, "--rebalance-delay", "0", "--timing", "default", *words]
-        self.start(owner, "run", "--name", group, *options, "--", "sleep", "1000")
+        self.start(owner, "run", "--name", group, *options, "--", *command)
         wait_for(owner, lambda: ask(f"http://{address}/v1/shards").get("state"))
         return f"http://{address}"
 

@@ -15,6 +15,7 @@ CRON_TZ=UTC
 # Within this many seconds a page shows a change, or stops saying "Live".
 PROMISE = 15
 MAX_CONNECTIONS = 6
+NOTE_CHECKPOINT_URL = 'echo "$ELECTION_CHECKPOINT_URL" > "$0/url-$ELECTION_SHARD"; exec sleep 1000'
 # Chromium's headless shell shows all tabs, so the test tells the page that it is hidden.
 START_HIDDEN = "window.isHidden = true; Object.defineProperty(document, 'hidden', { get: () => isHidden })"
 VISIT = "isHidden = false; document.dispatchEvent(new Event('visibilitychange'))"
@@ -85,7 +86,7 @@ def hand_off(replicas: dict[str, str]) -> str:
 def every_page(cases: Cases, setup: Setup, ui: str, replica: str) -> None:
     fleet = setup.fleet
     cron = fleet.cron("cron-a", "nightly", CRONTAB)
-    member = fleet.member("web-c", "orders", "--shards", "2")
+    member = fleet.member("web-c", "orders", "--shards", "2", command=["sh", "-c", NOTE_CHECKPOINT_URL, fleet.place])
     fleet.run("lock", "deploy", "--", "true")
 
     def check(name: str, servers: list[str], paths: list[str], text: str, change: Callable[[], object]) -> None:
@@ -96,15 +97,20 @@ def every_page(cases: Cases, setup: Setup, ui: str, replica: str) -> None:
         urls = [f"{server}/ui/{path}" for server in servers for path in paths]
         cases.run(f"every page: {name}", change_is_shown, setup, urls, make_change)
 
-    check("a job fails", [ui, cron], ["", "election?name=nightly", "jobs?name=nightly"], "bill is failing",
-          lambda: fleet.jobs("nightly", "trigger", "bill"))
-    check("a job is paused", [ui, cron], ["job?name=nightly&job=bill"], "new prices",
-          lambda: fleet.jobs("nightly", "pause", "bill", "--reason", "new prices"))
+    def save_checkpoint() -> None:
+        file = fleet.place / "url-1"
+        url = wait_for("the shard's command", lambda: file.exists() and file.read_text().strip())
+        # The events of a new page and of a new group must be over, or they would bring the checkpoint along.
+        time.sleep(4)
+        request(url, 1042, "PUT")
+
+    # The overview is alone here, because an open page of the jobs would read them for it.
+    check("a job fails", [ui, cron], [""], "bill is failing", lambda: fleet.jobs("nightly", "trigger", "bill"))
+    check("a job is paused", [ui, cron], ["election?name=nightly", "jobs?name=nightly", "job?name=nightly&job=bill"],
+          "paused", lambda: fleet.jobs("nightly", "pause", "bill", "--reason", "new prices"))
+    check("a checkpoint is saved", [ui, member], ["shard?name=orders&shard=1"], "4 bytes", save_checkpoint)
     check("a shard is paused", [ui, member], ["", "shards?name=orders"], "Paused by an operator: shard 0",
           lambda: fleet.run("shards", "orders", "pause", "0"))
-    fleet.run("shards", "orders", "pause", "1")
-    check("a checkpoint is saved", [ui, member], ["shard?name=orders&shard=1"], "4 bytes",
-          lambda: fleet.run("shards", "orders", "set-checkpoint", "1", "1042"))
     check("a lock is taken", [ui], ["", "election?name=deploy"], "ci-7",
           lambda: fleet.start("ci-7", "lock", "deploy", "--", "sleep", "1000"))
     check("an election is paused", [ui, replica], ["", "election?name=jobs"], "new kernel",
