@@ -97,18 +97,17 @@ def every_page(cases: Cases, setup: Setup, ui: str, replica: str) -> None:
         urls = [f"{server}/ui/{path}" for server in servers for path in paths]
         cases.run(f"every page: {name}", change_is_shown, setup, urls, make_change)
 
-    def save_checkpoint() -> None:
-        file = fleet.place / "url-1"
-        url = wait_for("the shard's command", lambda: file.exists() and file.read_text().strip())
-        # The events of a new page and of a new group must be over, or they would bring the checkpoint along.
-        time.sleep(4)
-        request(url, 1042, "PUT")
+    file = fleet.place / "url-1"
+    checkpoint = wait_for("the shard's command", lambda: file.exists() and file.read_text().strip())
+    # The test is about a later save, because the pages may learn of the first one from the young group's events.
+    request(checkpoint, 1, "PUT")
 
     # The overview is alone here, because an open page of the jobs would read them for it.
     check("a job fails", [ui, cron], [""], "bill is failing", lambda: fleet.jobs("nightly", "trigger", "bill"))
     check("a job is paused", [ui, cron], ["election?name=nightly", "jobs?name=nightly", "job?name=nightly&job=bill"],
           "paused", lambda: fleet.jobs("nightly", "pause", "bill", "--reason", "new prices"))
-    check("a checkpoint is saved", [ui, member], ["shard?name=orders&shard=1"], "4 bytes", save_checkpoint)
+    check("a checkpoint is saved", [ui, member], ["shard?name=orders&shard=1"], "4 bytes",
+          lambda: request(checkpoint, 1042, "PUT"))
     check("a shard is paused", [ui, member], ["", "shards?name=orders"], "Paused by an operator: shard 0",
           lambda: fleet.run("shards", "orders", "pause", "0"))
     check("a lock is taken", [ui], ["", "election?name=deploy"], "ci-7",
