@@ -172,7 +172,7 @@ mod tests {
             let mut limits = AdmissionLimits::default();
             let files = files_of_request(is_bound);
 
-            let results = (0..).map(|number| limits.admit(&number.to_string(), files, file_limit));
+            let results = (0..=MAX_LEASES).map(|number| limits.admit(&number.to_string(), files, file_limit));
             let admitted = results.take_while(Result::is_ok).count();
 
             assert_eq!(admitted, expected, "limit {file_limit}, bound: {is_bound}");
