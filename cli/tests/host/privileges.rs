@@ -273,3 +273,20 @@ fn option_that_can_give_no_privileges_gets_a_warning() {
     assert_contains(log_of("--allow-new-privileges"), "DynamicUser=no");
     assert_lacks(log_of(""), "privileges");
 }
+
+/// Root in Docker can't see the files of another user's daemon. `sort` imitates a client whose own input is complete.
+#[test]
+#[ignore = "needs root"]
+fn relay_of_another_users_daemon_is_no_work_but_its_client_is() {
+    let daemon = format!("setsid {AS_NOBODY} sh -c 'echo > ready; exec tail -f /dev/null'");
+    for (reader, code) in [("exec > >(tee log)", 0), ("echo data | sort - pipe &\nexec > pipe", exit::OWN_ERROR)] {
+        let _case = case!(reader);
+        let place = Place::with_table();
+        place.install();
+        place.write("deploy", &format!("mkfifo pipe\n{reader}\n{daemon} &\nuntil test -e ready; do sleep 0.01; done"));
+
+        let mut lock = start(&place, AS_IN_DOCKER, "lock k --stop-timeout 200ms -- bash deploy");
+
+        assert_eq!(lock.code(), code);
+    }
+}
