@@ -135,6 +135,20 @@ async fn failures_of_the_second_record_lose_no_key_and_repeat_no_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn denial_that_passes_loses_no_key() {
+    for code in ["AccessDeniedException", "InvalidSignatureException"] {
+        let aws = Aws::start();
+        store_keys(&aws.table, 0..100).await;
+
+        aws.fail(move |call| (call.key() == Some(ARCHIVE)).then_some(code));
+        assert_eq!(keys_that_run(&aws, [100]), [100]);
+        aws.fail(|_| None);
+
+        assert_eq!(keys_that_run(&aws, [101, 0, 1]), [101], "{code}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retiring_the_lock_forgets_displaced_keys_but_retiring_its_election_does_not() {
     let aws = Aws::start();
     let locks = client(&aws.table).await;

@@ -179,11 +179,8 @@ pub(super) async fn store_key_and_release(
     // The archive is written first, so that a displaced key is in one of the two records at any time.
     let (archive_id, limit) = match completed.archive(locks, lock.key().partition()).await {
         Ok(archive_id) => (archive_id, MAX_KEYS),
-        Err(denied @ ArchiveError::Denied(_)) => {
-            tracing::error!("only the last {MAX_KEYS} keys of --once are kept, so older keys can run again: {denied}");
-            (None, MAX_KEYS)
-        }
-        Err(ArchiveError::Failed(error)) => {
+        Err(error) => {
+            let error = anyhow::Error::new(error);
             let why = escape(&without_session_token(&format!("{error:#}")));
             tracing::error!(
                 "until this is cured, only the last {MAX_UNARCHIVED_KEYS} new keys of --once are kept: {why}"
