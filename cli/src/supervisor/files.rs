@@ -18,6 +18,7 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use uuid::Uuid;
 
 /// How long a file operation may take. A limit is needed because a dead network mount blocks forever.
 pub(super) const FILE_SYSTEM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,7 +67,7 @@ pub(super) struct FileNames {
 
 impl FileNames {
     fn of(path: &Path) -> Self {
-        Self { staged: temporary_path(path).into(), published: path.into() }
+        Self { staged: temporary_path(path, std::process::id()).into(), published: path.into() }
     }
 }
 
@@ -240,9 +241,9 @@ fn cannot_use(path: &Path) -> String {
 }
 
 /// Returns a path in the same folder as `path`, so that a rename is atomic, with a name that no user's file has.
-fn temporary_path(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(format!(".dynamo-elector-{}", std::process::id()));
+    name.push(format!(".dynamo-elector-{number}"));
     name.into()
 }
 
@@ -262,10 +263,10 @@ fn check_paths(options: &FileOptions) -> anyhow::Result<()> {
 
 fn check_path(path: &Path, options: &FileOptions) -> anyhow::Result<()> {
     // The folder must exist, and this user must be allowed to write there.
-    let temporary = temporary_path(path);
-    remove_if_exists(&temporary)?;
-    File::create_new(&temporary).context("can't create a file in its folder")?;
-    remove_if_exists(&temporary)?;
+    // A leader in another container may have the same process id, so the probe must not have the name of a staged file.
+    let probe = temporary_path(path, Uuid::new_v4().as_fields().0);
+    File::create_new(&probe).context("can't create a file in its folder")?;
+    remove_if_exists(&probe)?;
 
     // Refuse an existing file that this program has not written, so that a user's file or `/dev/null` is not deleted.
     let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
