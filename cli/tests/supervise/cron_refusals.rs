@@ -99,7 +99,7 @@ fn unambiguous_crontab_starts() {
 
 #[test]
 fn job_on_the_line_of_a_zone_or_a_shell_is_refused_and_not_quoted() {
-    for setting in ["CRON_TZ=Asia/Tokyo", "TZ=Asia/Tokyo", "TZ=UTC", "CRON_TZ=", "SHELL=/bin/sh"] {
+    for setting in ["CRON_TZ=Asia/Tokyo", "TZ=Asia/Tokyo", "TZ=UTC", "tz=UTC", "CRON_TZ=", "SHELL=/bin/sh"] {
         let _case = case!(setting);
         let place = Place::new();
         place.write("crontab", &format!("{setting} 0 2 * * * PGPASSWORD=hunter2 ./dump\n@hourly true"));
@@ -109,4 +109,12 @@ fn job_on_the_line_of_a_zone_or_a_shell_is_refused_and_not_quoted() {
         assert_contains(&report, "its own line");
         assert_lacks(&report, "hunter2");
     }
+}
+
+#[test]
+fn own_variable_in_lower_case_may_have_several_words() {
+    let place = Place::new();
+    place.write("crontab", "tz=Pacific Standard Time\n@hourly true");
+
+    place.run("cron crontab --dry-run").ok();
 }
