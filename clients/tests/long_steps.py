@@ -291,6 +291,10 @@ WITHOUT_A_BLOCK = {
 
 # The exit of Python
 
+REPORT_REMAINING = (
+    "report = lambda: [(term.remaining(), time.sleep(0.2)) for _ in range(9999)]; "
+    "__import__('threading').Thread(target=report, daemon=True).start()"
+)
 INTERRUPTED_STOP = """
 signal.signal(signal.SIGALRM, signal.default_int_handler); signal.alarm(3)
 try: leader.stop()
@@ -311,6 +315,7 @@ EXITS = {
     "Ctrl-C during stop": ("while term.sleep(0): say('step'); time.sleep(3600)", INTERRUPTED_STOP, False),
     "no check": ("while True: say('step'); time.sleep(3600)", "", False),
     "only ensure": ("while True: term.ensure(); say('step'); time.sleep(3600)", "", False),
+    "only another thread reads remaining": (f"{REPORT_REMAINING}; say('step'); time.sleep(3600)", "", False),
 }
 
 
