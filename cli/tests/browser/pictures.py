@@ -122,7 +122,8 @@ def main() -> None:
         for _ in range(3):
             old = leader()
             time.sleep(9)
-            instruct(urls[old], "hand-off", JOBS[0], by="alice")
+            # A request through a sidecar would leave its notice on the page.
+            fleet.run("hand-off", JOBS[0], "--by", "alice")
             wait_for("a handoff", lambda: leader() != old)
         time.sleep(6)
         crashed = leader()

@@ -234,6 +234,16 @@ def record_is_damaged(setup: Setup, tab: str, ui: str) -> None:
     shows(setup, tab, ui, "Damaged record")
 
 
+def map_is_damaged(setup: Setup, tab: str, ui: str) -> None:
+    item = {"key": "broken#shards", "ownerName": "web-e", "leaseDuration": "1000", "recordVersionNumber": "v"}
+    item |= {"isReleased": "1", "shardMap": "damaged"}
+    setup.table.send("PutItem", Item={name: {"S": text} for name, text in item.items()})
+
+    for path in "shards?name=broken", "operate-shards?do=pause&name=broken":
+        page = shows(setup, tab, ui + path, "damaged")
+        assert "shards NAME repair" in page and "The table can't be read" not in page, page
+
+
 def main() -> None:
     cases = Cases()
     with set_up() as setup:
@@ -258,6 +268,7 @@ def main() -> None:
         cases.run("a shard's only member dies", only_member_dies, setup, tab, ui)
         cases.run("a shard kills its members", shard_kills_its_members, setup, tab, ui)
         cases.run("a record is damaged", record_is_damaged, setup, tab, ui)
+        cases.run("a map is damaged", map_is_damaged, setup, tab, ui)
     cases.finish()
 
 

@@ -60,6 +60,8 @@ fn paused_election_has_no_leader() {
 
     // A pause needs a confirmation.
     table.run("pause billing").ends_with(exit::UNKNOWN);
+    let without_name = table.run(&["pause", "billing", "--yes", "--by", " "]).ends_with(exit::UNKNOWN);
+    assert_contains(without_name.stderr, "name is empty");
     assert_contains(on_terminal(&table, "", "pause billing", "n").ends_with(exit::NO).stdout, "Pause it? [y/N]");
     let paused = table.run("pause billing --yes --by alice --reason audit").ok();
     assert_eq!(paused.stdout, "billing: paused by alice; web-1 has stopped its work\n");
