@@ -12,7 +12,7 @@
 //! | Which changes of leader does `watch` print? | [`leader_changes`] |
 //! | Which terms came before? | [`terms`], [`observed_history`], [`polled_term`] |
 //! | Who owns which shard? | [`groups`] |
-//! | How are the scheduled jobs doing? | [`schedules`], [`schedule_target`], [`job`] |
+//! | How are the scheduled jobs doing? | [`schedules`], [`schedule_target`], [`job`], [`latest_term`] |
 //! | Does a name belong to a shard group or a semaphore? | [`non_election_names`] |
 //! | Is a name both an election and a shard group? | [`same_name`] |
 
@@ -22,6 +22,7 @@ mod freshness;
 pub(crate) mod groups;
 mod headline;
 pub(crate) mod job;
+pub(crate) mod latest_term;
 pub(crate) mod leader_changes;
 mod lease;
 pub(crate) mod liveness;

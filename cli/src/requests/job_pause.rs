@@ -15,6 +15,7 @@ use crate::output::ago;
 use crate::supervisor::AncestorLeases;
 use crate::view::ScheduleTarget;
 use crate::view::job::since;
+use crate::view::latest_term::{LatestTerm, TermState};
 
 const MAY_BE_WORKING: &str = "the pause is stored, but the job may still be working";
 /// How long a wait without a limit waits for an obstacle that [may never end](Obstacle::may_never_end).
@@ -175,19 +176,18 @@ fn is_same_run(status: &JobStatus, run: &str, own_run: Option<&str>) -> bool {
 /// Follows the election, because a job's record shows the runs of a dead leader as running.
 #[derive(Default)]
 struct Terms {
-    /// The terms with a smaller fencing token are over.
-    first_live: u64,
-    /// The latest term, with its fencing token.
-    latest: Option<(u64, StepDownTracker)>,
+    latest: LatestTerm,
+    /// Follows the latest term.
+    tracker: Option<StepDownTracker>,
 }
 
 impl Terms {
     fn may_be_live(&self, fencing_token: u64) -> bool {
-        fencing_token >= self.first_live
+        self.latest.state_of(Some(fencing_token)) == TermState::Live
     }
 
     fn has_no_leader(&self) -> bool {
-        self.latest.as_ref().is_some_and(|(token, _)| !self.may_be_live(*token))
+        self.latest.state != TermState::Live
     }
 
     fn live_runs<'a>(&self, status: &'a JobStatus) -> impl Iterator<Item = &'a RunStatus> {
@@ -199,12 +199,20 @@ impl Terms {
     async fn poll(&mut self, schedule: &ScheduleTarget, wait: &RequestWait) -> anyhow::Result<()> {
         let record = wait.read_again(&schedule.locks, &schedule.election).await?;
         let record = record.context("the record of the election was deleted")?;
-        let token = record.fencing_token().unwrap_or_default();
+        let fencing_token = Some(record.fencing_token().unwrap_or_default());
 
-        self.latest.take_if(|(tracked, _)| *tracked != token);
-        let (_, tracker) = self.latest.get_or_insert_with(|| (token, StepDownTracker::new(&record)));
-        let is_over = matches!(tracker.observe(&record), LeaderReaction::Released | LeaderReaction::Expired);
-        self.first_live = if is_over { token.saturating_add(1) } else { token };
+        if fencing_token != self.latest.fencing_token {
+            self.tracker = None;
+        }
+        let tracker = self.tracker.get_or_insert_with(|| StepDownTracker::new(&record));
+        let state = match tracker.observe(&record) {
+            LeaderReaction::Released => TermState::Ended,
+            LeaderReaction::Expired => TermState::Expired,
+            LeaderReaction::Pending | LeaderReaction::Unlocked | LeaderReaction::Ignores | LeaderReaction::Replaced => {
+                TermState::Live
+            }
+        };
+        self.latest = LatestTerm { fencing_token, state };
         Ok(())
     }
 }

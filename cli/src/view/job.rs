@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use dynamo_elector::schedule::{JobStatus, RunState, RunStatus};
 
+use super::latest_term::{LatestTerm, TermState};
 use super::mark::Mark;
 use crate::output::{ago, format_duration, shell_quote, time_until};
 
@@ -67,8 +68,7 @@ pub(crate) struct JobView<'a> {
     /// How long ago an operator's pause of the whole election was last in force. Zero while it is. `None` for `jobs list`
     /// and `doctor`, which report a paused election to scripts.
     pub(crate) election_paused_ago: Option<Duration>,
-    /// The fencing token of the latest term, if it is known.
-    pub(crate) term: Option<u64>,
+    pub(crate) latest_term: LatestTerm,
 }
 
 impl<'a> JobView<'a> {
@@ -82,7 +82,7 @@ impl<'a> JobView<'a> {
             is_leader_unknown: false,
             is_retired: false,
             election_paused_ago: None,
-            term: None,
+            latest_term: LatestTerm::default(),
         }
     }
 
@@ -226,14 +226,11 @@ impl<'a> JobView<'a> {
 
     /// The job's open and ended runs, newest first. While the job is unknown, so are its open runs.
     pub(crate) fn runs(self) -> impl Iterator<Item = RunView<'a>> {
-        // A run from an earlier term can stay open forever, because a new leader that lacks the job in its crontab
-        // never updates the job's record.
-        let is_of_earlier_term =
-            move |run: &RunStatus| run.fencing_token.zip(self.term).is_some_and(|(own, term)| own < term);
+        let is_term_over = move |run: &RunStatus| self.latest_term.state_of(run.fencing_token) != TermState::Live;
         let open = if self.is_unknown { &[][..] } else { &self.status.open[..] };
         self.status.past.iter().chain(open).rev().map(move |status| {
             let state = match status.state {
-                RunState::Running if self.has_no_leader || is_of_earlier_term(status) => RunState::Interrupted,
+                RunState::Running if self.has_no_leader || is_term_over(status) => RunState::Interrupted,
                 state => state,
             };
             let reason = match state {

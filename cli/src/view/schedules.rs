@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{JobHealth, JobView};
+use super::latest_term::LatestTerm;
 use super::liveness::Liveness;
 use super::read_progress::{Patience, ReadFailure, ReadProgress, read_once};
 use super::schedule_target::ScheduleTarget;
@@ -220,7 +221,7 @@ impl JobsSnapshot {
             is_leader_unknown: election.liveness == Liveness::Unknown,
             is_retired: election.is_retired,
             election_paused_ago: election.paused_ago,
-            term: election.fencing_token,
+            latest_term: LatestTerm::new(election.fencing_token, election.liveness),
         };
 
         let mut jobs: Vec<_> = self.jobs.iter().map(to_view).collect();

@@ -11,6 +11,7 @@ use crate::exit;
 use crate::output::{Output, millis, shell_quote};
 use crate::view::failed_terms::{advice_without_leader, restart_or_retire};
 use crate::view::job::{JobView, since, until};
+use crate::view::latest_term::{LatestTerm, TermState};
 use crate::view::liveness::{Liveness, RecordRead, WatchPolicy};
 use crate::view::record::{author, is_retired};
 
@@ -90,11 +91,7 @@ pub(super) struct RunJson<'a> {
 struct ElectionStatus {
     /// `None` if it is unknown whether a process leads.
     has_leader: Option<bool>,
-    /// The fencing token of the term that may be running.
-    term: Option<u64>,
-    /// The fencing token of the latest term that was released or replaced. A lease that has merely expired does not
-    /// count, because its leader may be frozen, and resume.
-    last_ended_term: Option<u64>,
+    latest_term: LatestTerm,
     is_retired: bool,
     /// The operator who has paused the whole election.
     paused_by: Option<String>,
@@ -116,19 +113,17 @@ async fn read_election(locks: &LockClient, name: &str, needs_heartbeat: bool) ->
     }
 
     let record = read.record.as_deref();
-    let fencing_token = record.and_then(LockRecord::fencing_token);
-    let (has_leader, term) = match read.liveness() {
-        Liveness::Alive => (Some(true), fencing_token),
-        Liveness::Free | Liveness::Silent => (Some(false), None),
-        Liveness::Unknown => (None, fencing_token),
+    let liveness = read.liveness();
+    let has_leader = match liveness {
+        Liveness::Alive => Some(true),
+        Liveness::Free | Liveness::Silent => Some(false),
+        Liveness::Unknown => None,
     };
-    let is_released = record.is_some_and(LockRecord::is_released);
-    let last_ended_term =
-        if is_released { fencing_token } else { fencing_token.and_then(|token| token.checked_sub(1)) };
+    let latest_term = LatestTerm::new(record.and_then(LockRecord::fencing_token), liveness);
 
     let paused_by = record.and_then(LockRecord::pause).map(|pause| author(pause).to_owned());
     let advice = record.map_or_else(|| restart_or_retire(name), advice_without_leader);
-    ElectionStatus { has_leader, term, last_ended_term, is_retired: record.is_some_and(is_retired), paused_by, advice }
+    ElectionStatus { has_leader, latest_term, is_retired: record.is_some_and(is_retired), paused_by, advice }
 }
 
 pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmin, name: &str) -> anyhow::Result<u8> {
@@ -138,14 +133,14 @@ pub(super) async fn run(output: Output, locks: &LockClient, admin: &ScheduleAdmi
 
     // An overdue job suggests that the leader has crashed, so require a new heartbeat in that case.
     let is_any_overdue = views.clone().any(|job| job.overdue().is_some());
-    let ElectionStatus { has_leader, term, last_ended_term, is_retired, paused_by, advice } =
+    let ElectionStatus { has_leader, latest_term, is_retired, paused_by, advice } =
         read_election(locks, name, is_any_overdue).await;
     let has_no_leader = has_leader == Some(false);
-    let views = views.map(|job| JobView { has_no_leader, is_retired, term, ..job });
+    let views = views.map(|job| JobView { has_no_leader, is_retired, latest_term, ..job });
     let is_any_in_trouble = views.clone().any(|job| job.health().is_trouble());
 
     if output.json {
-        let jobs = views.map(|view| JobJson::new(view, last_ended_term)).collect();
+        let jobs = views.map(JobJson::new).collect();
         output.document(&JobListJson { name, has_leader, jobs })?;
     } else if jobs.is_empty() {
         output.note(&format!("no leader of {name} has run scheduled jobs"));
@@ -181,7 +176,7 @@ fn row(view: JobView<'_>) -> [String; 8] {
 }
 
 impl<'a> JobJson<'a> {
-    fn new(view: JobView<'a>, last_ended_term: Option<u64>) -> Self {
+    fn new(view: JobView<'a>) -> Self {
         let job = view.status;
         Self {
             name: &job.name,
@@ -194,7 +189,7 @@ impl<'a> JobJson<'a> {
                 reason: &pause.reason,
                 since_ms: millis(since(pause.since)),
             }),
-            running: job.open.iter().map(|run| RunJson::open(run, last_ended_term)).collect(),
+            running: job.open.iter().map(|run| RunJson::open(run, view.latest_term)).collect(),
             ended: job.past.iter().map(RunJson::new).collect(),
             failures_in_a_row: view.failures(),
             runs: job.runs,
@@ -234,9 +229,9 @@ impl<'a> RunJson<'a> {
         }
     }
 
-    /// Describes a run without a result. Its record says `running` until a leader that has the job updates that record.
-    fn open(run: &'a RunStatus, last_ended_term: Option<u64>) -> Self {
-        let has_term_ended = run.fencing_token.zip(last_ended_term).is_some_and(|(own, ended)| own <= ended);
+    /// Describes a run without a result. A run whose term has merely expired stays `running`, because it may continue.
+    fn open(run: &'a RunStatus, latest_term: LatestTerm) -> Self {
+        let has_term_ended = latest_term.state_of(run.fencing_token) == TermState::Ended;
         let state = match run.state {
             RunState::Running if has_term_ended => RunState::Interrupted,
             state => state,
