@@ -230,7 +230,7 @@ impl<'a> JobView<'a> {
         let open = if self.is_unknown { &[][..] } else { &self.status.open[..] };
         self.status.past.iter().chain(open).rev().map(move |status| {
             let state = match status.state {
-                RunState::Running if self.has_no_leader || is_term_over(status) => RunState::Interrupted,
+                RunState::Running if is_term_over(status) => RunState::Interrupted,
                 state => state,
             };
             let reason = match state {
