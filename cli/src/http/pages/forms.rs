@@ -212,13 +212,13 @@ where
 {
     let id = fields.get("form").and_then(|id| id.parse().ok()).ok_or_else(incomplete)?;
     let mut state = pages.sent_forms.slot(id).lock_owned().await;
-    let may_have_acted = matches!(*state, FormState::MayHaveActed);
+    let may_have_acted = matches!(*state, FormState::Unknown);
     let form = SubmittedForm { id, fields, may_have_acted };
     let content = form.content();
     let send_again = form_to_send_again(&form.fields);
     let open_again = link_to_new_form(&form.fields);
 
-    if let FormState::HasActed { content: first_content, page } = &*state {
+    if let FormState::Done { content: first_content, page } = &*state {
         if *first_content == content {
             return Ok(repeated_page(page));
         }
@@ -228,11 +228,11 @@ where
 
     match act(pages, form).await {
         Ok(page) => {
-            *state = FormState::HasActed { content, page: page.clone() };
+            *state = FormState::Done { content, page: page.clone() };
             Ok(page)
         }
         Err(error @ FormError::Unknown(_)) => {
-            *state = FormState::MayHaveActed;
+            *state = FormState::Unknown;
             Err(error.into_page(may_have_acted).with_way_out(send_again))
         }
         Err(error) => Err(error.into_page(may_have_acted).with_way_out(open_again)),

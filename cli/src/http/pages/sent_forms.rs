@@ -18,10 +18,10 @@ pub(super) type FormSlot = Arc<tokio::sync::Mutex<FormState>>;
 #[derive(Default)]
 pub(super) enum FormState {
     #[default]
-    HasNotActed,
+    NotDone,
     /// The form's write has failed, and may have been applied.
-    MayHaveActed,
-    HasActed {
+    Unknown,
+    Done {
         /// A hash of the form's fields.
         content: u64,
         /// The address of the page that shows the result.
