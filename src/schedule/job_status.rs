@@ -46,7 +46,8 @@ pub struct JobStatus {
     pub background: Vec<BackgroundStatus>,
     /// The latest runs that have ended, the newest last.
     pub past: Vec<RunStatus>,
-    /// The number of consecutive runs that have not succeeded.
+    /// The number of consecutive runs that have not succeeded. A run that an operator has cancelled counts only if one of
+    /// its attempts had failed.
     pub failures: u32,
     /// The number of runs that have ended since the job was created.
     pub runs: u64,

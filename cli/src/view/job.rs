@@ -156,28 +156,6 @@ impl<'a> JobView<'a> {
         }
     }
 
-    /// How many runs in a row have not succeeded, without those that an operator has cancelled.
-    ///
-    /// The record counts those too, and keeps only its last runs. So the count can be too high, if the series is longer
-    /// than that and has a real failure.
-    pub(crate) fn failures(self) -> u32 {
-        let job = self.status;
-        let unsuccessful = job.past.iter().rev().filter(|run| run.state != RunState::Succeeded);
-        let series: Vec<_> = unsuccessful.take(job.failures as usize).collect();
-        let cancelled = series.iter().filter(|run| is_cancelled_by_operator(run)).count();
-
-        if cancelled > 0 && cancelled == series.len() && !self.has_failed_since_last_success() {
-            return 0;
-        }
-        job.failures.saturating_sub(u32::try_from(cancelled).unwrap_or_default())
-    }
-
-    fn has_failed_since_last_success(self) -> bool {
-        let Some(failure) = &self.status.last_failed_run else { return false };
-        // The time of a failure is rounded down to a second.
-        self.status.last_success.is_none_or(|success| failure.ended + Duration::from_secs(1) > success)
-    }
-
     pub(crate) fn health(self) -> JobHealth {
         match self.status {
             _ if self.is_unknown => JobHealth::Unknown,
@@ -188,7 +166,7 @@ impl<'a> JobView<'a> {
             job if job.is_removed => JobHealth::Removed,
             job if job.ahead_until.is_some() => JobHealth::Stalled,
             _ if self.overdue().is_some() => JobHealth::Overdue,
-            _ if self.failures() > 0 => JobHealth::Failing,
+            job if job.failures > 0 => JobHealth::Failing,
             job if job.is_behind => JobHealth::Behind,
             _ => JobHealth::Healthy,
         }
@@ -280,22 +258,15 @@ impl<'a> JobView<'a> {
         if text.is_empty() { None } else { Some(text) }
     }
 
-    /// The last run that has ended, if it was cancelled.
-    fn cancelled_run(self) -> Option<RunView<'a>> {
+    /// Why the last run that has ended was cancelled, if an operator has cancelled it.
+    fn cancellation(self) -> Option<&'a str> {
         let last_ended = self.runs().find(|run| run.status.ended.is_some() && run.status.attempts > 0)?;
-        if last_ended.state == RunState::Cancelled && self.status.failures > 0 { Some(last_ended) } else { None }
+        if last_ended.state == RunState::Cancelled { last_ended.reason } else { None }
     }
 
     /// One short line for a list of problems, such as `bill is failing (last success 3 h ago)`.
     pub(super) fn problem(self) -> String {
         let name = &self.status.name;
-        let has_only_cancelled_runs = self.health() == JobHealth::Failing && self.status.last_failure.is_none();
-        if has_only_cancelled_runs
-            && let Some(RunView { status, reason: Some(why), .. }) = self.cancelled_run()
-            && !is_cancelled_by_operator(status)
-        {
-            return format!("the last run of {name} was stopped: {why}");
-        }
 
         match self.health() {
             JobHealth::Overdue => format!("{name} is {}", self.next()),
@@ -375,11 +346,9 @@ impl<'a> JobView<'a> {
         if self.waits_for_retry() {
             details.push("waits for a retry".to_owned());
         }
-        if let Some(RunView { reason: Some(why), .. }) = self.cancelled_run() {
-            details.push(format!("the last run was stopped: {why}"));
-        }
-        if self.failures() > 1 {
-            details.push(format!("{} failures in a row", self.failures()));
+        details.extend(self.cancellation().map(|why| format!("the last run was stopped: {why}")));
+        if job.failures > 1 {
+            details.push(format!("{} failures in a row", job.failures));
         }
         details.extend(job.last_failure.clone());
         details
@@ -428,11 +397,6 @@ pub(crate) fn backfill_advice(election: &str, job: &JobStatus) -> Option<String>
     }
     let command = format!("jobs {} cancel-backfill {}", shell_quote(election), shell_quote(&job.name));
     Some(format!("Stopping a run does not end the backfill. To end it, run `{command}`"))
-}
-
-/// A run that a newer run has replaced is cancelled too, but has no reason.
-fn is_cancelled_by_operator(run: &RunStatus) -> bool {
-    run.state == RunState::Cancelled && run.reason.is_some()
 }
 
 /// The time that has passed since `time`. Zero if `time` is in the future.

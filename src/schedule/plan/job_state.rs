@@ -259,7 +259,7 @@ pub(crate) struct JobState {
     pub(crate) open: Vec<OpenRun>,
     /// The latest finished runs, oldest first.
     pub(crate) past: Vec<PastRun>,
-    /// How many consecutive runs have not succeeded.
+    /// How many consecutive runs have not succeeded, without those that an operator has cancelled before any failure.
     pub(crate) failures: u32,
     pub(crate) totals: Totals,
     /// Whether a leader has confirmed that the job is paused.
@@ -544,11 +544,21 @@ impl JobState {
         }
     }
 
-    /// Ends a run that an operator has cancelled.
+    /// Ends a run that an operator has cancelled. The run counts as a failure only if one of its attempts has failed.
     pub(super) fn abort(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
+        let is_retry = |run: &OpenRun| run.attempt > 1 && self.failure.is_some();
+        let has_failed = self.open_run(occurrence).is_some_and(|run| self.has_failed(run) || is_retry(run));
+        let earlier_failures = self.failures;
+
         self.reset_start_if_waiting(occurrence, now);
         self.end(occurrence, RunOutcome::Cancelled, retries, now);
         self.aborted.push(self.ended_runs());
+
+        if has_failed {
+            self.failed = Some(self.new_last_failure(self.failure.as_deref(), now));
+        } else {
+            self.failures = earlier_failures;
+        }
     }
 
     /// Ends a run without a further attempt. The run must not be in progress in this process.

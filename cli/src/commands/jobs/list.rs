@@ -191,7 +191,7 @@ impl<'a> JobJson<'a> {
             }),
             running: job.open.iter().map(|run| RunJson::open(run, view.latest_term)).collect(),
             ended: job.past.iter().map(RunJson::new).collect(),
-            failures_in_a_row: view.failures(),
+            failures_in_a_row: job.failures,
             runs: job.runs,
             missed: job.missed,
             overdue_ms: view.overdue().map(millis),
