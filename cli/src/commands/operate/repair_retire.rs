@@ -9,6 +9,7 @@ use crate::connect::StoreOptions;
 use crate::exit;
 use crate::input::Name;
 use crate::output::{InvalidInput, Output};
+use crate::requests::change_error;
 use crate::view::non_election_names::hint_at_other_kind;
 use crate::view::problem::unlock_command;
 use crate::view::record::{RecordState, RecordView};
@@ -85,7 +86,7 @@ impl OperatorContext<'_> {
             Ok(record) => RecordView::new(&record, self.store),
             // The lock has no record, so only its fence record was repaired.
             Err(error) if error.kind() == ErrorKind::NoRecord => RecordView::absent(key),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(change_error(error)),
         };
         let remark = options.above.map(|above| self.next_token_text(&after, above));
         self.report_change(&before, after, remark).await
@@ -132,7 +133,7 @@ impl OperatorContext<'_> {
         }
         self.ensure_unchanged(name, &before).await?;
 
-        let after = self.locks.retire(name).await?;
+        let after = self.locks.retire(name).await.map_err(change_error)?;
         if before.is_lock
             && let Err(error) = once_archive::empty(&self.locks, name).await
         {
