@@ -194,6 +194,7 @@ def large_table_hangs(setup: Setup, ui: str) -> None:
         try:
             wait_for("the outage", lambda: "unknown" in setup.browser.text(tab, "h1"), PROMISE)
             assert status(setup, tab).startswith("Some data is"), status(setup, tab)
+            assert setup.browser.count(tab, "[data-state=unknown]"), "the header is not highlighted"
         finally:
             setup.table.behave("works")
         wait_for("the end of the outage", lambda: "free" in setup.browser.text(tab, "h1"))

@@ -223,30 +223,38 @@ function currentFor() {
   return requested + Number(main.dataset.currentFor ?? 0) - performance.now();
 }
 
+/** Whether a read has failed or is overdue: one of the view, or one that only this page needs. */
+function hasUnknownData() {
+  return !main.dataset.age || main.querySelector("[data-retry]") !== null;
+}
+
 /**
  * Decides whether the page is live. It is if its last fetch has succeeded, the server's promise still holds, and the
- * stream would report a change.
- * @returns {"live" | "polled" | "behind" | "old"}
+ * stream would report a change. A page that is only `behind` waits for a read that is not yet due, such as a scan.
+ * @returns {"live" | "polled" | "behind" | "unknown" | "old"}
  */
 function liveness() {
   const now = performance.now();
   if (document.hidden || hasFailed || now - loaded > REFRESH_MS + SILENCE_MS) return "old";
+  if (hasUnknownData()) return "unknown";
   if (currentFor() <= 0) return "behind";
   return source?.readyState === EventSource.OPEN && now - heard < SILENCE_MS ? "live" : "polled";
 }
 
 function showStatus() {
   const now = performance.now();
-  if (main.dataset.age) readAt = requested - Number(main.dataset.age);
   const state = liveness();
+  if (!hasUnknownData()) readAt = requested - Number(main.dataset.age);
   // Keep the server's "Read at" until a new page's stream has had time to open.
   if (state === "polled" && !document.body.dataset.state && now - opened < SILENCE_MS) return;
 
   const age = (/** @type {number} */ since) => span(now - since).replace(/\.\d/, "");
+  const staleText = readAt === null ? "Some data is unknown." : `Some data is ${age(readAt)} old.`;
   const texts = {
     live: "Live",
     polled: `Not live. Updated every ${POLL_MS / 1000} s.`,
-    behind: readAt === null ? "Some data is unknown." : `Some data is ${age(readAt)} old.`,
+    behind: staleText,
+    unknown: staleText,
     old: `Out of date by ${age(loaded)}.`,
   };
   if (document.body.dataset.state !== state) document.body.dataset.state = state;
