@@ -47,6 +47,7 @@ pub(super) async fn operates_jobs() -> Faults {
 
     operator.pause("sweep", "ops", "a test").await.unwrap();
     operator.wait_until_paused("sweep").await.unwrap();
+    assert!(operator.wait_for_pause("sweep").await.unwrap());
     let run = operator.trigger("sweep").await.unwrap();
     operator.wait_for_run(&run).await.unwrap();
     assert!(operator.jobs().await.unwrap()[0].paused.is_some());
@@ -57,7 +58,9 @@ pub(super) async fn operates_jobs() -> Faults {
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(5);
     assert_eq!(operator.backfill("sweep", from, from).await.unwrap(), 1);
     operator.cancel_backfill("sweep").await.unwrap();
-    operator.cancel("sweep").await.unwrap();
+    operator.trigger("sweep").await.unwrap();
+    let cancellation = operator.cancel("sweep").await.unwrap();
+    operator.wait_for_cancellation(&cancellation).await.unwrap();
     assert!(operator.resume("sweep").await.unwrap());
     assert_eq!(operator.end_pauses("sweep").await.unwrap(), [""; 0]);
 
