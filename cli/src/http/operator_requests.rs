@@ -111,7 +111,9 @@ async fn submit_request(
     }
 
     let request = api.requests.instruct(&api.view, name, order).map_err(|error| match error {
-        TrackRequestError::Invalid(_) => bad_request("a name or reason must be one line of 1 to 256 bytes"),
+        TrackRequestError::Invalid(_) => {
+            bad_request("a name or reason must be one line of 1 to 256 bytes, and a name must not be blank")
+        }
         TrackRequestError::Busy => unavailable("too many requests are in progress"),
     })?;
     let location = format!("/v1/operator/requests/{}", request.id);
