@@ -46,8 +46,8 @@ pub struct JobStatus {
     pub background: Vec<BackgroundStatus>,
     /// The latest runs that have ended, the newest last.
     pub past: Vec<RunStatus>,
-    /// The number of consecutive runs that have not succeeded. A run that an operator has cancelled counts only if one of
-    /// its attempts had failed.
+    /// The number of consecutive runs that have not succeeded, without those that an operator has cancelled. A
+    /// cancellation hides no failed attempt: the number is then at least 1.
     pub failures: u32,
     /// The number of runs that have ended since the job was created.
     pub runs: u64,
@@ -265,7 +265,7 @@ impl JobStatus {
             open: state.open.iter().map(RunStatus::open).collect(),
             background: state.background.iter().copied().map(BackgroundStatus::new).collect(),
             past: state.past_with_reasons().map(RunStatus::past).collect(),
-            failures: state.failures,
+            failures: state.consecutive_failures(),
             runs: state.ended_runs(),
             missed: MissReason::ALL.into_iter().map(|reason| state.totals.missed(reason)).sum(),
             last_failure: state.failure.clone(),

@@ -259,7 +259,7 @@ pub(crate) struct JobState {
     pub(crate) open: Vec<OpenRun>,
     /// The latest finished runs, oldest first.
     pub(crate) past: Vec<PastRun>,
-    /// How many consecutive runs have not succeeded, without those that an operator has cancelled before any failure.
+    /// How many consecutive runs have not succeeded, including those that an operator has cancelled.
     pub(crate) failures: u32,
     pub(crate) totals: Totals,
     /// Whether a leader has confirmed that the job is paused.
@@ -367,6 +367,27 @@ impl JobState {
             Some(run) => Some(run.ended),
             None => Timestamp::from_second(self.succeeded?).ok(),
         }
+    }
+
+    /// How many consecutive runs have not succeeded, without those that an operator has cancelled. It is at least 1 if
+    /// an attempt has failed since the last success.
+    ///
+    /// Only `past` shows who has cancelled a run. So the count can be too high in a longer series with a real failure.
+    pub(crate) fn consecutive_failures(&self) -> u32 {
+        let unsuccessful = self.numbered_past().filter(|(_, run)| run.outcome != RunOutcome::Succeeded);
+        let numbers: Vec<u64> = unsuccessful.map(|(number, _)| number).collect();
+        let series = &numbers[numbers.len().saturating_sub(self.failures as usize)..];
+        let cancelled = series.iter().filter(|number| self.aborted.contains(number)).count();
+        if cancelled == 0 {
+            return self.failures;
+        }
+
+        let last_success = self.last_success().map(|time| time.as_second());
+        let has_failed_run = self.failed.as_ref().is_some_and(|failed| Some(failed.0) >= last_success);
+        if cancelled == series.len() && !has_failed_run && self.failure.is_none() {
+            return 0;
+        }
+        self.failures.saturating_sub(u32::try_from(cancelled).unwrap_or_default()).max(1)
     }
 
     /// The time of the latest occurrence that was missed for this reason.
@@ -544,11 +565,10 @@ impl JobState {
         }
     }
 
-    /// Ends a run that an operator has cancelled. The run counts as a failure only if one of its attempts has failed.
+    /// Ends a run that an operator has cancelled. If one of its attempts has failed, that is the job's last failure.
     pub(super) fn abort(&mut self, occurrence: Occurrence, retries: Retries, now: Timestamp) {
         let is_retry = |run: &OpenRun| run.attempt > 1 && self.failure.is_some();
         let has_failed = self.open_run(occurrence).is_some_and(|run| self.has_failed(run) || is_retry(run));
-        let earlier_failures = self.failures;
 
         self.reset_start_if_waiting(occurrence, now);
         self.end(occurrence, RunOutcome::Cancelled, retries, now);
@@ -556,8 +576,6 @@ impl JobState {
 
         if has_failed {
             self.failed = Some(self.new_last_failure(self.failure.as_deref(), now));
-        } else {
-            self.failures = earlier_failures;
         }
     }
 
