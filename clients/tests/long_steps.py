@@ -295,6 +295,7 @@ REPORT_REMAINING = (
     "report = lambda: [(term.remaining(), time.sleep(0.2)) for _ in range(9999)]; "
     "__import__('threading').Thread(target=report, daemon=True).start()"
 )
+IGNORED_CHECK = "with __import__('contextlib').suppress(Exception): time.sleep(1); term.ensure()"
 INTERRUPTED_STOP = """
 signal.signal(signal.SIGALRM, signal.default_int_handler); signal.alarm(3)
 try: leader.stop()
@@ -315,6 +316,8 @@ EXITS = {
     "Ctrl-C during stop": ("while term.sleep(0): say('step'); time.sleep(3600)", INTERRUPTED_STOP, False),
     "no check": ("while True: say('step'); time.sleep(3600)", "", False),
     "only ensure": ("while True: term.ensure(); say('step'); time.sleep(3600)", "", False),
+    "ignores a failed check": (f"say('step')\n        while True:\n            {IGNORED_CHECK}", "", False),
+    "polls remaining for ever": ("say('step')\n        while True: term.remaining(); time.sleep(1)", "", False),
     "only another thread reads remaining": (f"{REPORT_REMAINING}; say('step'); time.sleep(3600)", "", False),
 }
 
@@ -373,13 +376,29 @@ def leader_is_replaced_after_its_main_thread(end, work, sidecar):
         assert log.count("the exit cuts the work of k short") == (is_cut and not is_killed), log
 
 
-def exit_waits_for_all_leaders_concurrently():
-    """Each work returns only when all have been told to stop."""
+def exit_does_not_wait_a_minute_for_work_that_only_checks():
+    """The work checks once after the stop, and then blocks, like the consumer of an empty queue."""
+    work = "say('step'); time.sleep(5); term.ensure(); time.sleep(3600)"
+    main = "while 'step' not in open('../ledger').read(): time.sleep(0.05)"
+    with new_fleet() as fleet:
+        leader = start(fleet, "a", PRELUDE + THREADS + main, work)
+        wait_for_entry(fleet, "step")
+
+        assert leader.wait(60) == 0
+
+        assert wait_for_end_reason(fleet) == "work_failed"
+
+
+def exit_handler_runs_before_the_stop_of_an_earlier_leader():
+    """Each work returns only after the handler that was registered behind its leader."""
     script = """
-import threading
-elected, stopped = threading.Barrier(4), threading.Barrier(3)
-def work(term): elected.wait(); term.stopping.wait(); stopped.wait()
-for name in 'abc': Elector().lead(name, work)
+import atexit, threading
+elected = threading.Barrier(3)
+for name in 'ab':
+    woken = threading.Event()
+    def work(term, woken=woken): elected.wait(); woken.wait()
+    Elector().lead(name, work)
+    atexit.register(woken.set)
 elected.wait()
 """
     with new_fleet() as fleet:
@@ -397,11 +416,16 @@ async def main():
     await elected.wait()
     WORK
 """
+STOP_AFTER_SIGNAL = """import signal; signal.signal(signal.SIGALRM, lambda *_: 1 / 0); signal.alarm(1)
+    try: await asyncio.sleep(3600)
+    finally: await leader.stop()"""
+CATCHING_RUNNER = "try: asyncio.run(main())\nexcept ZeroDivisionError: pass"
 #: How the main coroutine ends, the code that runs it, and whether the term has failed.
 ENDS_OF_EVENT_LOOP = {
     "raises": ("raise KeyError", "asyncio.run(main())", True),
     "raises under uvloop": ("raise KeyError", "import uvloop; uvloop.run(main())", True),
     "exits": ("raise SystemExit", "asyncio.run(main())", False),
+    "stops when a signal handler raises": (STOP_AFTER_SIGNAL, CATCHING_RUNNER, False),
     "returns inside except": ("pass", "try: import absent\nexcept ImportError: asyncio.run(main())", False),
 }
 
@@ -513,7 +537,8 @@ def cases():
     yield case(operator_cancels_no_step_that_a_deploy_lets_finish, "asyncio", "own", "pause")
     for words in [["hand-off", "k"], ["resign", "k"], ["transfer", "k", "--to", "b"]]:
         yield case(default_wait_outlasts_a_slow_handoff, *words, name=words[0])
-    yield case(exit_waits_for_all_leaders_concurrently, name="threads")
+    yield case(exit_does_not_wait_a_minute_for_work_that_only_checks, name="threads")
+    yield case(exit_handler_runs_before_the_stop_of_an_earlier_leader, name="threads")
     for form in ENDS_OF_EVENT_LOOP:
         yield case(only_an_exception_of_the_main_coroutine_fails_the_term, form)
     yield case(stop_in_a_signal_handler_returns_although_the_work_needs_the_interrupted_code, name="threads")
