@@ -140,7 +140,7 @@ impl Elector {
     /// Give the process a grace period of at least the [notice](crate::ElectorBuilder::handoff_notice), the
     /// [drain timeout](crate::ElectorBuilder::drain_timeout) and
     /// [`Timing::operation_timeout`](crate::Timing::operation_timeout) together: 9.8 s by default. `on_released`,
-    /// `on_leader_changed` and a schedule's `on_failure` may each take a drain timeout more.
+    /// `on_leader_changed` and a schedule's reports of failed runs may each take a drain timeout more.
     ///
     /// # Errors
     ///

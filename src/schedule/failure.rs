@@ -90,7 +90,8 @@ pub(super) type Callback = Arc<dyn Fn(JobFailure) -> BoxFuture<'static, ()> + Se
 /// The callback that the user has set with `ScheduleBuilder::on_failure`, if any, and its unfinished futures.
 #[derive(Clone)]
 pub(super) struct FailureCallback {
-    callback: Option<(Callback, Arc<FailureFutures>)>,
+    callback: Option<Callback>,
+    futures: Arc<FailureFutures>,
     telemetry: JobTelemetry,
 }
 
@@ -111,13 +112,13 @@ impl fmt::Debug for FailureCallback {
 
 impl FailureCallback {
     pub(super) fn new(callback: Option<Callback>, elector: &Elector, telemetry: &JobTelemetry) -> Self {
-        let callback = callback.map(|callback| (callback, FailureFutures::new(elector, telemetry.clone())));
-        Self { callback, telemetry: telemetry.clone() }
+        let futures = FailureFutures::new(elector, telemetry.clone());
+        Self { callback, futures, telemetry: telemetry.clone() }
     }
 
-    /// Makes a stopped elector wait until the returned value is dropped. `None` if there is no callback.
-    pub(super) fn reporter(&self) -> Option<Reporter> {
-        self.callback.as_ref().map(|(_, futures)| futures.reporter())
+    /// Makes a stopped elector wait until the returned value is dropped.
+    pub(super) fn reporter(&self) -> Reporter {
+        self.futures.reporter()
     }
 
     /// Calls the callback, catches its panics, and spawns its future.
@@ -125,7 +126,7 @@ impl FailureCallback {
         let FailureReport { occurrence, former_name, cause, attempts, host, reason: recorded_reason } = report;
         let (kind, reason) = kind_and_reason(cause, recorded_reason.as_deref(), local.as_ref());
 
-        let Some((callback, futures)) = &self.callback else {
+        let Some(callback) = &self.callback else {
             // Other failures are logged when the job's record shows them, which it never does for a removed job.
             if matches!(cause, FailureCause::Removed { .. }) {
                 let outcome = if kind == FailureKind::Failed { RunOutcome::Failed } else { RunOutcome::Interrupted };
@@ -158,8 +159,8 @@ impl FailureCallback {
         let text = catch_panic_message(|| failure.to_string()).unwrap_or_else(|_| failure.run_id.clone());
         let text = truncated(&text, MAX_LOGGED_ERROR);
         match catch_panic_message(|| callback(failure)) {
-            Ok(future) => futures.spawn(future, text),
-            Err(panic) => futures.log_unreported(text, &format!("it panicked: {panic}")),
+            Ok(future) => self.futures.spawn(future, text),
+            Err(panic) => self.futures.log_unreported(text, &format!("it panicked: {panic}")),
         }
     }
 }

@@ -57,8 +57,8 @@ struct Unfinished {
     abort: CancellationToken,
 }
 
-/// Held by code that may still call `on_failure`. A stopped elector waits for that code too, because an aborted task
-/// reports its failures only when its runtime gets to drop it.
+/// Held by code that may still log a failure or call `on_failure`. A stopped elector waits for that code too, because an
+/// aborted task reports its failures only when its runtime gets to drop it.
 pub(super) struct Reporter {
     pub(super) stopping: CancellationToken,
     _busy: watch::Receiver<()>,

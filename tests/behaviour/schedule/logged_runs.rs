@@ -30,11 +30,54 @@ where
 
 #[tokio::test(start_paused = true)]
 async fn run_that_a_deploy_drops_is_logged_once() {
-    for fault in [Fault::Deliver, slow(0, 8), slow(0, 50), slow(50, 50), Fault::LoseResponse, Fault::LoseRequest] {
+    for fault in [Fault::Deliver, slow(0, 8), slow(0, 50), slow(50, 50)] {
         let _case = case!(fault);
 
         assert_eq!(logged_failures_after_deploy(|_| pending(), fault).await, 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_run_that_the_next_leader_records_first_is_logged_by_both_leaders() {
+    for fault in [slow(500, 500), Fault::LoseResponse, Fault::LoseRequest] {
+        let _case = case!(fault);
+
+        assert_eq!(logged_failures_after_deploy(|_| pending(), fault).await, 2);
+    }
+}
+
+/// No next leader would end the run if the service stays down, or if the deploy removes the job.
+#[tokio::test(start_paused = true)]
+async fn run_that_a_shutdown_drops_is_recorded_before_the_exit() {
+    let [old, observer] = scheduler().pair().await;
+    let job = Job::once("bill", at_second(3)).at_most_once();
+    let (_, old_release) = run_job(&old, job.clone(), |_| pending());
+    sleep(7_000).await;
+
+    old.faults.set(|_| slow(50, 50));
+    shut_down(old_release).await.unwrap();
+    old.fail_keeper();
+
+    let unstarted = Schedule::builder(&new_elector(&observer)).job(job, quick).build().unwrap();
+    assert_eq!(past_states(&unstarted).await, ["interrupted"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_stops_in_a_partition_is_logged_once() {
+    let (lines, _guard) = Lines::record();
+    let [old, new] = scheduler().pair().await;
+    let job = Job::once("bill", at_second(3)).at_most_once();
+    let _old_release = run_job(&old, job.clone(), fail_when_cancelled);
+    sleep(2_000).await;
+    let _new_release = run_job(&new, job, fail_when_cancelled);
+    sleep(5_000).await;
+
+    old.faults.set(|_| Fault::LoseRequest);
+    sleep(30_000).await;
+    old.faults.set(|_| Fault::Deliver);
+    sleep(30_000).await;
+
+    assert_eq!(lines.text().matches("run ended without success").count(), 1, "{}", lines.text());
 }
 
 #[tokio::test(start_paused = true)]
