@@ -123,7 +123,6 @@ impl Elector {
         signs.raise_awareness(Awareness::HasAsked);
         if view.is_none() {
             signs.was_told = true;
-            signs.raise_awareness(Awareness::MaySeeTermEnd);
         }
         drop(signs);
 

@@ -420,6 +420,29 @@ async fn run_that_stops_because_its_elector_has_no_leadership_is_no_success() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn error_after_its_elector_had_no_leadership_keeps_the_retries_of_a_run() {
+    let [old, new] = scheduler().pair().await;
+    let job = Job::once("j", at_second(1)).at_most_once().retry(2, SECOND);
+    let elector = new_elector(&old);
+    let elector_of_job = elector.clone();
+    let work = move |_| {
+        let elector = elector_of_job.clone();
+        async move {
+            poll_for("the end of the term", 100, || elector.leadership().is_none()).await;
+            Err("this process does not lead".into())
+        }
+    };
+    let (_, service) = start_schedule(Schedule::builder(&elector).job(job.clone(), work));
+    sleep(3_000).await;
+
+    shut_down(service).await.unwrap();
+    let (schedule, _service) = run_job(&new, job, quick);
+    sleep(30_000).await;
+
+    assert_eq!(past_states(&schedule).await, ["succeeded"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn own_failure_in_a_short_outage_is_not_repeated() {
     let work = async |run: Run| {
         let error = Check::Ensure.take_steps(&run, 1_000).await.unwrap_err();
