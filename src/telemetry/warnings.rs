@@ -9,6 +9,8 @@ use crate::store::is_awaiting_credentials;
 
 /// The minimum time between two warnings, unless the second failure is of a more serious kind.
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How long an endpoint may take to respond for the first time, because a proxy beside the process may start later.
+const FIRST_CONTACT_TIME: Duration = Duration::from_secs(5);
 
 /// The level at which a failed request is logged. Only errors are printed if the program has no subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +72,10 @@ impl Warnings {
     /// A wrong endpoint and missing credentials look like an outage, except that no request has ever succeeded.
     fn needs_operator(&self, error: &Error, contact: Contact, now: Moment) -> bool {
         match error.kind() {
-            ErrorKind::Unavailable => contact == Contact::Never,
+            ErrorKind::Unavailable => {
+                let is_overdue = self.latest.is_some_and(|latest| now.since(latest.at) >= FIRST_CONTACT_TIME);
+                contact == Contact::Never && is_overdue
+            }
             ErrorKind::Credentials if contact == Contact::Never && !is_awaiting_credentials(error) => true,
             // A provider replaces expired credentials in seconds, if it can.
             ErrorKind::Credentials => self.has_lasted(ErrorKind::Credentials, now),

@@ -129,6 +129,26 @@ async fn outage_after_the_first_response_is_no_error() {
     }
 }
 
+/// A proxy beside the process, as in a service mesh, may start a little later.
+#[tokio::test(start_paused = true)]
+async fn endpoint_that_responds_soon_after_the_start_is_no_error() {
+    for outage_ms in [300, 4_000] {
+        let _case = case!(outage_ms);
+        let (lines, _guard) = Lines::record();
+        let faults = Faults::script(|_| Fault::ConnectError);
+        let locks = plain(&table().await, &faults).build().await.unwrap();
+        let elector = Elector::builder(&locks, "e").build().unwrap();
+        let _service = elector.run_in_background(work_until_cancelled).unwrap();
+        sleep(outage_ms).await;
+
+        faults.set(|_| Fault::Deliver);
+        sleep(30_000).await;
+
+        assert!(elector.leadership().is_some());
+        assert_eq!(lines.errors(), [""; 0]);
+    }
+}
+
 /// Many processes that start together can be throttled, although their settings are right.
 #[tokio::test(start_paused = true)]
 async fn throttling_from_the_start_is_no_error() {
