@@ -146,7 +146,10 @@ impl Contention {
         }
 
         // A release that deletes the record counts only once a second read confirms it, so that read must follow soon.
-        let held_for = if known.is_doubtful() { Duration::ZERO } else { now.since(self.changed_hands) };
+        // A record with a fencing token is never deleted (R6), and after a restore each of its heartbeats is doubted.
+        let has_fencing_token = known.held().is_some_and(|(record, _)| record.fencing_token.is_some());
+        let may_be_deleted = known.is_doubtful() && !has_fencing_token;
+        let held_for = if may_be_deleted { Duration::ZERO } else { now.since(self.changed_hands) };
 
         // Jitter the pause to between 50 % and 100 %, so that many waiters do not all read and claim at the same time.
         now.after(self.pause(held_for, poll_interval, 0.5 + 0.5 * jitter))

@@ -109,3 +109,28 @@ fn open_turn_does_not_end_a_long_streak() {
 
     assert_eq!(pauses, [0, FULL_PAUSE, 0, FULL_PAUSE, OPEN_TURN, FULL_PAUSE]);
 }
+
+/// After a restore of the table, each heartbeat contradicts the fencing token that a waiter has seen before.
+#[test]
+fn only_a_record_that_may_be_deleted_is_confirmed_early() {
+    let held = |name: &str, fencing_token| ReadResult::Record(ObservedRecord { fencing_token, ..observed(name) });
+    let pause_after = |fencing_token, contradiction| {
+        let mut process = Process::default();
+        let mut campaign = process.begin(CampaignPolicy { refresh: None, ..lock(WaitPolicy::Unlimited, LOCK) });
+        let mut respond = |process: &mut Process, result| {
+            process.expect_read(&mut campaign, result);
+            let Do::Wait(Some(until)) = process.step(&mut campaign) else { panic!("the waiter does not wait") };
+            let before = std::mem::replace(&mut process.now, until.nanos().div_ceil(1_000_000));
+            process.now - before
+        };
+
+        while process.now < 20_000 {
+            let heartbeat = held(&format!("heartbeat-{}", process.now), fencing_token);
+            respond(&mut process, heartbeat);
+        }
+        respond(&mut process, contradiction)
+    };
+
+    assert!(pause_after(None, ReadResult::Absent) <= 20);
+    assert!(pause_after(Some(5), held("restored", Some(2))) > 100);
+}
