@@ -389,6 +389,15 @@ def exit_does_not_wait_a_minute_for_work_that_only_checks():
         assert wait_for_end_reason(fleet) == "work_failed"
 
 
+def exception_after_a_stop_does_not_fail_a_long_step():
+    main = "while 'step' not in open('../ledger').read(): time.sleep(0.05)\ntry: raise KeyError\nfinally: leader.stop()"
+    with new_fleet() as fleet:
+        assert start(fleet, "a", PRELUDE + THREADS + main, WORK_AT_EXIT["is in a step"]).wait(PATIENCE) == 1
+
+        assert ledger(fleet) == ["begin", "step", "end"], ledger(fleet)
+        assert wait_for_end_reason(fleet) != "work_failed"
+
+
 def exit_handler_runs_before_the_stop_of_an_earlier_leader():
     """Each work returns only after the handler that was registered behind its leader."""
     script = """
@@ -538,6 +547,7 @@ def cases():
     for words in [["hand-off", "k"], ["resign", "k"], ["transfer", "k", "--to", "b"]]:
         yield case(default_wait_outlasts_a_slow_handoff, *words, name=words[0])
     yield case(exit_does_not_wait_a_minute_for_work_that_only_checks, name="threads")
+    yield case(exception_after_a_stop_does_not_fail_a_long_step, name="threads")
     yield case(exit_handler_runs_before_the_stop_of_an_earlier_leader, name="threads")
     for form in ENDS_OF_EVENT_LOOP:
         yield case(only_an_exception_of_the_main_coroutine_fails_the_term, form)
