@@ -35,8 +35,9 @@ pub(crate) struct JobOptions {
     pub(super) retry: (u32, Duration),
     /// What happens to processes that a command leaves in the background: keep or kill. Kept processes delay no later run,
     /// but are stopped at the run's timeout and after the drain, and the run then counts as interrupted. So a daemon makes
-    /// each deploy take the whole drain, unless it is an idle program such as `gpg-agent`. Their exit statuses are ignored, and `jobs cancel` does not stop them. Beyond 32
-    /// such runs of a job, or 128 in all, the processes of the oldest are killed.
+    /// each deploy take the whole drain, unless it is an idle program such as `gpg-agent`. Their exit statuses are ignored,
+    /// and `jobs cancel` does not stop them. Beyond 32 such runs of a job, or 128 in all, the processes of the oldest are
+    /// killed.
     #[arg(long, value_name = "CHOICE", default_value = "keep", value_parser = background)]
     pub(crate) background: BackgroundPolicy,
 }
