@@ -134,6 +134,11 @@ async fn campaign_without_a_response(engine: &Embedded) {
 
     let service = Elector::builder(&locks, "nightly-billing").start().unwrap();
     wait_for(|| service.elector().status().latest().last_error.is_some()).await;
+
+    // Only a request that fails 5 s after the first is an error. Ten calls are more than the attempts of two requests.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let earlier_calls = faults.calls().len();
+    wait_for(|| faults.calls().len() >= earlier_calls + 10).await;
     service.shutdown().await.unwrap();
 }
 
