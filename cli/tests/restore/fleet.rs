@@ -7,7 +7,8 @@ use crate::journal::Journal;
 use crate::rust_schedule;
 use crate::site::{Site, wait_until};
 
-/// The runs of `slow`, `flaky` and `report` can't succeed before the file `gate` exists.
+/// The runs of `slow`, `flaky` and `report` can't succeed before the file `gate` exists. A backup may fall into an attempt
+/// of `flaky` instead of a pause between two, so that job is repeated in both cases.
 const CRONTAB: &str = r"
 #: name=tick catch-up=all overlap=queue
 @every 2s  sh record.sh
@@ -15,7 +16,7 @@ const CRONTAB: &str = r"
 @every 2s  sh record.sh
 #: name=slow delivery=at-least-once
 @manually  sh wait.sh
-#: name=flaky retry=20:4s
+#: name=flaky retry=20:4s delivery=at-least-once
 @manually  touch flaky.began && test -e gate && sh record.sh
 CRON_TZ=UTC
 #: name=report
@@ -91,13 +92,20 @@ pub(crate) fn finish_work(site: &Site) {
     }
 }
 
-/// Triggers the jobs of [`begin_unfinished_work`], and waits for the results. Older runs of these jobs start first.
+/// Triggers the jobs of [`begin_unfinished_work`], and waits for the results and for older runs of these jobs.
 pub(crate) fn run_requested_jobs_again(site: &Site) {
     let trigger = |job| site.start(&format!("dynamo-elector jobs cron trigger {job} --wait"));
     for mut command in ["slow", "flaky", "report"].map(trigger) {
         wait_until("a triggered run", || command.0.try_wait().unwrap().is_some());
         assert_eq!(command.code(), 0);
     }
+
+    // Only a run that waits for a retry lets a trigger go first.
+    wait_until("the older run of `flaky`", || {
+        let list = site.paste("dynamo-elector jobs cron list --json").json();
+        let flaky = list["jobs"].as_array().unwrap().iter().find(|job| job["name"] == "flaky").unwrap();
+        flaky["running"].as_array().unwrap().is_empty()
+    });
 }
 
 /// Runs a command under the lock `migrate`, unless that lock has `key`.
