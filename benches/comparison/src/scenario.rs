@@ -52,9 +52,11 @@ impl Scenario {
     }
 
     /// Whether the scenario mostly waits, and can therefore run beside other scenarios. The remaining scenarios measure
-    /// processor time, or saturate the host.
+    /// processor time, saturate the host, or have figures that depend on its load.
     pub(crate) fn measures_waiting(self) -> bool {
-        !matches!(self, Self::Crowds | Self::Overload | Self::CutBusy | Self::Many | Self::Ladder | Self::Growth)
+        use Scenario::{Cost, Dead, Failover, Handoff, Holds, Loops, Loss, Pause, Slow};
+
+        matches!(self, Loops | Loss | Handoff | Failover | Holds | Cost | Slow | Dead | Pause)
     }
 
     /// Whether the scenario's figures are so many seconds of waiting that neither host nor Cargo profile matter.
