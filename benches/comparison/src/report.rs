@@ -58,19 +58,12 @@ fn with_summary(page: &str, results: &Results) -> String {
 
 fn summary(results: &Results) -> String {
     let Setup { host, profile, quick, scale, round_trip_ms } = &results.setup;
-    let usual_runs = results.scenarios.iter().filter(|run| run.own_setup.is_none());
-    let revisions = join_distinct(usual_runs.map(|run| &run.revision));
+    let revisions = join_distinct(results.scenarios.iter().map(|run| &run.revision));
     let peers = join_distinct(results.scenarios.iter().flat_map(|run| &run.peers));
 
     let mut text = format!(
         "Measured at {revisions} with the Cargo profile `{profile}`, on {host}, with a round trip of {round_trip_ms} ms.\n"
     );
-    for run in &results.scenarios {
-        if let Some(Setup { host, profile, .. }) = &run.own_setup {
-            let name = run.name.name();
-            text += &format!("The scenario `{name}` ran at {} with a `{profile}` build, on {host}.\n", run.revision);
-        }
-    }
     if !peers.is_empty() {
         text += &format!("The other clients are {peers}.\n");
     }

@@ -36,9 +36,6 @@ pub(crate) struct ScenarioRun {
     pub(crate) name: Scenario,
     pub(crate) date: String,
     pub(crate) revision: String,
-    /// The setup, if it is not that of the [`Results`]. See [`Scenario::suits_any_host`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) own_setup: Option<Setup>,
     /// The names and versions of the lock clients with which this library is compared.
     pub(crate) peers: Vec<String>,
     /// How many clients ran side by side. With 1, they ran one after the other.
@@ -134,7 +131,6 @@ mod tests {
             name,
             date: String::new(),
             revision: revision.into(),
-            own_setup: None,
             peers: Vec::new(),
             clients_at_once: 1,
             host_usage: HostUsage { minutes: 1.0, load_mean: 0.0, load_max: 0.0, cpus_percent: 0.0 },

@@ -95,24 +95,13 @@ impl Run<'_> {
         let runs_all_scenarios = self.options.only.is_empty();
 
         match Results::read(&path) {
-            Ok(stored) if self.fits(&stored.setup) => Ok(stored),
+            Ok(stored) if stored.setup == self.setup => Ok(stored),
             stored if path.exists() && !runs_all_scenarios => {
                 let setup = stored?.setup;
                 anyhow::bail!("{} is from {setup:?}: run all scenarios, or choose another --out", path.display())
             }
             _ => Ok(Results { setup: self.setup.clone(), ..Results::default() }),
         }
-    }
-
-    /// Whether the results of this run can stand beside those that were measured with the setup `stored`.
-    fn fits(&self, stored: &Setup) -> bool {
-        let only = &self.options.only;
-        let suits_any_host = !only.is_empty() && only.iter().all(|scenario| scenario.suits_any_host());
-        if !suits_any_host {
-            return *stored == self.setup;
-        }
-
-        *stored == Setup { host: stored.host.clone(), profile: stored.profile.clone(), ..self.setup.clone() }
     }
 
     /// Runs the scenarios, up to `at_once` of them concurrently. Returns the failures.
@@ -137,12 +126,10 @@ impl Run<'_> {
         let clients_at_once = at_once.min(outcomes.len());
         let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
         let mut results = self.stored_results()?;
-        let has_own_setup = self.setup != results.setup;
         let run = ScenarioRun {
             name: scenario,
             date: OffsetDateTime::from(wall_clock()).format(&Rfc3339)?,
             revision: self.revision.clone(),
-            own_setup: has_own_setup.then(|| self.setup.clone()),
             peers: self.peers.clone(),
             clients_at_once,
             host_usage,

@@ -59,11 +59,6 @@ impl Scenario {
         matches!(self, Loops | Loss | Handoff | Failover | Holds | Cost | Slow | Dead | Pause)
     }
 
-    /// Whether the scenario's figures are so many seconds of waiting that neither host nor Cargo profile matter.
-    pub(crate) fn suits_any_host(self) -> bool {
-        self == Self::Batches
-    }
-
     /// Whether the clients must be measured one at a time. `contention` is such a scenario because the Java client
     /// starts 18 processes there, which would disturb the measurements of the other clients.
     pub(crate) fn runs_clients_alone(self) -> bool {
