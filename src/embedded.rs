@@ -55,6 +55,9 @@ impl Embedded {
     /// and `FILE-shm` in the same directory, so processes must share the whole directory, on a local file system. Don't
     /// open these files in any other way in this process: closing them drops SQLite's locks.
     ///
+    /// Writes run one at a time, and each waits until the disk has stored it. So a disk that other work keeps busy
+    /// delays heartbeats, and can cost a process with many locks its leases.
+    ///
     /// On Unix:
     ///
     /// - only the owner can read a new file;
